@@ -150,7 +150,7 @@ fn short_name(name: &str) -> &str {
 
 /// What the overlay says about one field.
 #[derive(Default)]
-struct Facts {
+struct FieldOverlay {
     list: Option<String>,
     map: Option<String>,
     patch: Option<String>,
@@ -162,7 +162,7 @@ struct Facts {
 #[derive(Default)]
 struct Overlay {
     atomic: BTreeSet<String>,
-    fields: BTreeMap<(String, String), Facts>,
+    fields: BTreeMap<(String, String), FieldOverlay>,
 }
 
 impl Overlay {
@@ -209,15 +209,15 @@ impl Overlay {
             println!("cargo::warning=overlay/{file}.txt: {definition} has no field {name}");
             return Ok(());
         }
-        let facts = self.fields.entry((definition.to_owned(), name.to_owned())).or_default();
+        let annotations = self.fields.entry((definition.to_owned(), name.to_owned())).or_default();
         match file {
             "merge" => {
                 for word in rest.split_whitespace() {
                     match word {
-                        "atomic" | "set" => facts.list = Some(word.to_owned()),
-                        "atomic-map" | "granular-map" => facts.map = Some(word.to_owned()),
-                        _ if word.starts_with("map(") => facts.list = Some(word.to_owned()),
-                        _ if word.starts_with("patch:") => facts.patch = Some(word[6..].to_owned()),
+                        "atomic" | "set" => annotations.list = Some(word.to_owned()),
+                        "atomic-map" | "granular-map" => annotations.map = Some(word.to_owned()),
+                        _ if word.starts_with("map(") => annotations.list = Some(word.to_owned()),
+                        _ if word.starts_with("patch:") => annotations.patch = Some(word[6..].to_owned()),
                         _ => return Err(format!("overlay/merge.txt: {word}?").into()),
                     }
                 }
@@ -225,9 +225,9 @@ impl Overlay {
             "defaults" => {
                 let text =
                     rest.trim().strip_prefix('=').ok_or_else(|| format!("overlay/defaults.txt: {line}?"))?;
-                facts.default = Some(serde_json::from_str(text.trim())?);
+                annotations.default = Some(serde_json::from_str(text.trim())?);
             }
-            _ => facts.zero_is_absent = Some(rest.trim() != "keep"),
+            _ => annotations.zero_is_absent = Some(rest.trim() != "keep"),
         }
         Ok(())
     }
@@ -285,9 +285,9 @@ fn code(schema: &Value, numbers: &BTreeMap<&str, usize>) -> Result<String, AnyEr
 
 /// Whether a zero value means nothing: text and lists that Go omits when empty, and what the overlay
 /// says.
-fn zero_is_absent(facts: Option<&Facts>, code: &str, required: bool) -> bool {
+fn zero_is_absent(annotations: Option<&FieldOverlay>, code: &str, required: bool) -> bool {
     let by_type = !required && matches!(code.as_bytes()[0], b's' | b'y' | b'[');
-    facts.and_then(|f| f.zero_is_absent).unwrap_or(by_type)
+    annotations.and_then(|f| f.zero_is_absent).unwrap_or(by_type)
 }
 
 fn table(definitions: &BTreeMap<String, Value>, overlay: &Overlay) -> Result<String, AnyError> {
@@ -308,19 +308,20 @@ fn table(definitions: &BTreeMap<String, Value>, overlay: &Overlay) -> Result<Str
         let properties: BTreeMap<&String, &Value> =
             schema.get("properties").and_then(Value::as_object).into_iter().flatten().collect();
         for (field, value) in properties {
-            let facts = overlay.fields.get(&((*name).to_owned(), field.clone()));
+            let annotations = overlay.fields.get(&((*name).to_owned(), field.clone()));
             let code = code(value, &numbers)?;
             let required = required.contains(&field.as_str());
             let mut flags = String::new();
             flags.push_str(if required { "r" } else { "" });
-            flags.push_str(if zero_is_absent(facts, &code, required) { "z" } else { "" });
-            let text = |pick: fn(&Facts) -> Option<&String>| {
-                facts.and_then(pick).map(String::as_str).unwrap_or_default()
+            flags.push_str(if zero_is_absent(annotations, &code, required) { "z" } else { "" });
+            let text = |pick: fn(&FieldOverlay) -> Option<&String>| {
+                annotations.and_then(pick).map(String::as_str).unwrap_or_default()
             };
             let list = text(|f| f.list.as_ref());
             let map = text(|f| f.map.as_ref());
             let patch = text(|f| f.patch.as_ref());
-            let default = facts.and_then(|f| f.default.as_ref()).map(Value::to_string).unwrap_or_default();
+            let default =
+                annotations.and_then(|f| f.default.as_ref()).map(Value::to_string).unwrap_or_default();
             let line = format!("{field}\t{code}\t{flags}\t{list}\t{map}\t{patch}\t{default}");
             writeln!(out, "{}", line.trim_end_matches('\t'))?;
         }
@@ -375,8 +376,8 @@ fn openapi(definitions: &BTreeMap<String, Value>, kinds: &Kinds, overlay: &Overl
         }
         if let Some(fields) = schema.get_mut("properties").and_then(Value::as_object_mut) {
             for (field, value) in fields {
-                if let Some(facts) = overlay.fields.get(&(name.clone(), field.clone())) {
-                    annotate(value, facts);
+                if let Some(annotations) = overlay.fields.get(&(name.clone(), field.clone())) {
+                    annotate(value, annotations);
                 }
             }
         }
@@ -385,8 +386,8 @@ fn openapi(definitions: &BTreeMap<String, Value>, kinds: &Kinds, overlay: &Overl
     Value::Object(out)
 }
 
-fn annotate(field: &mut Value, facts: &Facts) {
-    if let Some(list) = &facts.list {
+fn annotate(field: &mut Value, annotations: &FieldOverlay) {
+    if let Some(list) = &annotations.list {
         let (kind, keys) = list.split_once('(').unwrap_or((list, ""));
         field["x-kubernetes-list-type"] = json!(kind);
         if !keys.is_empty() {
@@ -394,10 +395,10 @@ fn annotate(field: &mut Value, facts: &Facts) {
             field["x-kubernetes-list-map-keys"] = json!(keys);
         }
     }
-    if let Some(map) = &facts.map {
+    if let Some(map) = &annotations.map {
         field["x-kubernetes-map-type"] = json!(map.trim_end_matches("-map"));
     }
-    if let Some(patch) = &facts.patch {
+    if let Some(patch) = &annotations.patch {
         let (strategies, key) = patch.split_once('(').unwrap_or((patch, ""));
         field["x-kubernetes-patch-strategy"] = json!(strategies.replace('+', ","));
         if !key.is_empty() {
@@ -405,7 +406,7 @@ fn annotate(field: &mut Value, facts: &Facts) {
         }
     }
     // That Go writes `null` for what is absent is no default that clients could make use of.
-    if let Some(default) = facts.default.as_ref().filter(|default| !default.is_null()) {
+    if let Some(default) = annotations.default.as_ref().filter(|default| !default.is_null()) {
         field["default"] = default.clone();
     }
 }

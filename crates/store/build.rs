@@ -6,15 +6,15 @@ use std::{env, error::Error, fs, path::Path};
 use prost::Message;
 
 /// Paths below `proto/` of everything this crate speaks.
-const CONTRACTS: [&str; 3] = ["etcd/kv.proto", "etcd/auth.proto", "etcd/rpc.proto"];
+const PROTO_FILES: [&str; 3] = ["etcd/kv.proto", "etcd/auth.proto", "etcd/rpc.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = Path::new(&env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
-    for contract in CONTRACTS {
-        println!("cargo:rerun-if-changed={}", root.join(contract).display());
+    for file in PROTO_FILES {
+        println!("cargo:rerun-if-changed={}", root.join(file).display());
     }
 
-    let descriptors = protox::compile(CONTRACTS, [&root])?;
+    let descriptors = protox::compile(PROTO_FILES, [&root])?;
     // For server reflection.
     let out = env::var("OUT_DIR")?;
     fs::write(Path::new(&out).join("etcd.bin"), descriptors.encode_to_vec())?;

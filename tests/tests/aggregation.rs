@@ -17,15 +17,15 @@ use crate::cluster::Cluster;
 use crate::outside::serve;
 
 /// What the extension server says: what it has, and who asks for it.
-fn answer(asked: &Parts, _: &Value) -> Value {
-    if asked.uri.path() == "/apis/boats.example/v1" {
+fn respond(request: &Parts, _: &Value) -> Value {
+    if request.uri.path() == "/apis/boats.example/v1" {
         let boats = json!({"name": "boats", "singularName": "boat", "namespaced": true, "kind": "Boat",
             "verbs": ["get", "list"]});
         return json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "boats.example/v1",
             "resources": [boats]});
     }
     let told = |name: &str| {
-        asked
+        request
             .headers
             .get_all(name)
             .iter()
@@ -50,7 +50,7 @@ async fn an_extension_server_is_found_and_told_who_asks() -> Result<()> {
         ..CertRequest::client("boats", None)
     };
     // Whoever the front proxy's authority has signed is served, and nobody else.
-    let port = serve(tls::mutual_server(&pki.issue(&certificate)?, front_proxy_ca)?, answer).await?;
+    let port = serve(tls::mutual_server(&pki.issue(&certificate)?, front_proxy_ca)?, respond).await?;
     let manifest = format!(
         "{{apiVersion: v1, kind: Service, metadata: {{name: boats}}, \
            spec: {{type: ExternalName, externalName: localhost}}}}\n---\n\

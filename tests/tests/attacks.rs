@@ -64,9 +64,9 @@ impl Target {
         for (name, value) in headers {
             request = request.header(name, *value);
         }
-        let answer = sender.send_request(request.body(String::new())?).await?;
-        let code = answer.status().as_u16();
-        let body = answer.into_body().collect().await?.to_bytes();
+        let response = sender.send_request(request.body(String::new())?).await?;
+        let code = response.status().as_u16();
+        let body = response.into_body().collect().await?.to_bytes();
         connection.abort();
         Ok((code, serde_json::from_slice(&body).unwrap_or_default()))
     }
@@ -80,12 +80,12 @@ impl Target {
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
         let uri = "/api/v1/namespaces/default/serviceaccounts/default/token";
         let request = Request::post(uri).body(serde_json::to_vec(&request)?)?;
-        let answer: Value = self.cluster.client().request(request).await?;
-        Ok(answer["status"]["token"].as_str().context("there is no token")?.to_owned())
+        let response: Value = self.cluster.client().request(request).await?;
+        Ok(response["status"]["token"].as_str().context("there is no token")?.to_owned())
     }
 
     /// Whether it still answers.
-    async fn goes_on(&self) -> Result<()> {
+    async fn ensure_healthy(&self) -> Result<()> {
         ensure!(self.get(None, "/healthz", &[]).await?.0 == 200);
         Ok(())
     }
@@ -134,12 +134,12 @@ async fn tricks_with_paths_and_headers_open_nothing() -> Result<()> {
         hidden.len()
     );
     stream.write_all(first.as_bytes()).await?;
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     // The server may hang up without a farewell.
-    let _ = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut answers)).await;
-    let answers = String::from_utf8_lossy(&answers);
-    ensure!(!answers.contains(" 200 ") && answers.starts_with("HTTP/1.1 4"), "{answers}");
-    target.goes_on().await?;
+    let _ = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut responses)).await;
+    let responses = String::from_utf8_lossy(&responses);
+    ensure!(!responses.contains(" 200 ") && responses.starts_with("HTTP/1.1 4"), "{responses}");
+    target.ensure_healthy().await?;
     target.cluster.stop().await;
     Ok(())
 }
@@ -148,11 +148,11 @@ async fn tricks_with_paths_and_headers_open_nothing() -> Result<()> {
 async fn floods_and_slow_clients_hurt_nobody_else() -> Result<()> {
     let target = Target::start(0).await?;
     let long = "x".repeat(100 * 1024);
-    let answer = target.get(None, "/version", &[(HeaderName::from_static("x-long"), &long)]).await;
-    ensure!(answer.as_ref().map_or(true, |(code, _)| *code == 431), "{answer:?}");
+    let response = target.get(None, "/version", &[(HeaderName::from_static("x-long"), &long)]).await;
+    ensure!(response.as_ref().map_or(true, |(code, _)| *code == 431), "{response:?}");
 
     // Heads that never end.
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut slow = Vec::new();
     for _ in 0..50 {
         let mut stream = target.connect(None, false).await?;
@@ -172,15 +172,15 @@ async fn floods_and_slow_clients_hurt_nobody_else() -> Result<()> {
             break;
         }
     }
-    target.goes_on().await?;
+    target.ensure_healthy().await?;
     for mut stream in slow {
-        let left = Duration::from_secs(20).saturating_sub(begun.elapsed());
+        let left = Duration::from_secs(20).saturating_sub(started_at.elapsed());
         let mut rest = Vec::new();
         if tokio::time::timeout(left, stream.read_to_end(&mut rest)).await.is_err() {
             bail!("a slow client still has its connection");
         }
     }
-    target.goes_on().await?;
+    target.ensure_healthy().await?;
     target.cluster.stop().await;
     Ok(())
 }
@@ -236,8 +236,8 @@ async fn tokens_and_certificates_of_others_prove_nothing() -> Result<()> {
         ("a server's certificate", target.pki.issue(&CertRequest { usage: Usage::Server, ..admin.clone() })?),
         ("an expired one", expired),
     ] {
-        let answer = target.get(Some(&credential), SECRETS, &[]).await;
-        ensure!(answer.is_err(), "{what}: {answer:?}");
+        let response = target.get(Some(&credential), SECRETS, &[]).await;
+        ensure!(response.is_err(), "{what}: {response:?}");
     }
     target.cluster.stop().await;
     Ok(())

@@ -12,7 +12,7 @@ use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::fake_nodes::{has, pod_has};
+use crate::fake_nodes::{wait_for_fields, wait_for_pod_fields};
 
 /// With the image `old`, one pod of each on either node. The daemon tolerates everything, as many do.
 fn workloads(image: &str) -> String {
@@ -43,17 +43,17 @@ fn workloads(image: &str) -> String {
 }
 
 /// Waits until so many pods of an image are ready on a node, and no others are there.
-async fn runs(cluster: &Cluster, node: &str, image: &str, count: usize) -> Result<()> {
+async fn wait_for_pods(cluster: &Cluster, node: &str, image: &str, count: usize) -> Result<()> {
     let pods = Api::<Pod>::default_namespaced(cluster.client());
     eventually(&format!("{count} of {image} on {node}"), || async {
         let pods = pods.list(&ListParams::default().fields(&format!("spec.nodeName={node}"))).await?.items;
-        let is_so = |pod: &Pod| {
+        let is_expected = |pod: &Pod| {
             let spec = pod.spec.as_ref();
             spec.is_some_and(|spec| spec.containers[0].image.as_deref() == Some(image))
                 && coracle_testkit::pod_is_ready(pod)
         };
-        let all: Vec<_> = pods.iter().map(|pod| (&pod.metadata.name, is_so(pod))).collect();
-        ensure!(pods.len() == count && pods.iter().all(is_so), "{all:?}");
+        let all: Vec<_> = pods.iter().map(|pod| (&pod.metadata.name, is_expected(pod))).collect();
+        ensure!(pods.len() == count && pods.iter().all(is_expected), "{all:?}");
         Ok(())
     })
     .await
@@ -63,23 +63,24 @@ async fn runs(cluster: &Cluster, node: &str, image: &str, count: usize) -> Resul
 async fn pods_of_a_node_that_is_away_stay_and_rollouts_pass_them() -> Result<()> {
     let cluster = Cluster::start().agents(0).fake_nodes(2, "{}")?.await?;
     cluster.apply(&workloads("old")).await?;
-    runs(&cluster, "fake-1", "old", 4).await?;
-    runs(&cluster, "fake-2", "old", 4).await?;
+    wait_for_pods(&cluster, "fake-1", "old", 4).await?;
+    wait_for_pods(&cluster, "fake-2", "old", 4).await?;
     // A StatefulSet is updated from its last pod on.
-    let last = pod_has(&cluster, "db-1", &[]).await?;
-    let (away, other) =
+    let last = wait_for_pod_fields(&cluster, "db-1", &[]).await?;
+    let (offline, other) =
         if last["spec"]["nodeName"] == "fake-1" { ("fake-1", "fake-2") } else { ("fake-2", "fake-1") };
     let label = Patch::Merge(json!({"metadata": {"labels": {"coracle.dev/autonomous": "true"}}}));
-    Api::<Node>::all(cluster.client()).patch(away, &PatchParams::default(), &label).await?;
+    Api::<Node>::all(cluster.client()).patch(offline, &PatchParams::default(), &label).await?;
 
     let controls = cluster.controls();
-    controls.inject(Fault::NodeDown(away.to_owned())).await?;
+    controls.inject(Fault::NodeDown(offline.to_owned())).await?;
     controls.advance(Duration::from_secs(60)).await?;
     let slices = Api::<EndpointSlice>::default_namespaced(cluster.client());
     eventually("db-1 to serve its own node only", || async {
         let slices = slices.list(&ListParams::default().labels("kubernetes.io/service-name=db")).await?;
         let mut endpoints = slices.into_iter().flat_map(|slice| slice.endpoints.unwrap_or_default());
-        let own = endpoints.find(|one| one.node_name.as_deref() == Some(away)).and_then(|one| one.conditions);
+        let own =
+            endpoints.find(|one| one.node_name.as_deref() == Some(offline)).and_then(|one| one.conditions);
         ensure!(
             own.as_ref().is_some_and(|it| (it.ready, it.serving) == (Some(false), Some(true))),
             "{own:?}"
@@ -90,19 +91,20 @@ async fn pods_of_a_node_that_is_away_stay_and_rollouts_pass_them() -> Result<()>
     controls.advance(Duration::from_secs(3600)).await?;
 
     cluster.apply(&workloads("new")).await?;
-    runs(&cluster, other, "new", 6).await?;
+    wait_for_pods(&cluster, other, "new", 6).await?;
     let done = [("/status/observedGeneration", json!(2)), ("/status/desiredNumberScheduled", json!(1))];
-    has(&cluster, "/apis/apps/v1/namespaces/default/daemonsets/daemon", &done).await?;
-    let kept = pod_has(&cluster, "db-1", &[("/metadata/uid", last["metadata"]["uid"].clone())]).await?;
+    wait_for_fields(&cluster, "/apis/apps/v1/namespaces/default/daemonsets/daemon", &done).await?;
+    let kept =
+        wait_for_pod_fields(&cluster, "db-1", &[("/metadata/uid", last["metadata"]["uid"].clone())]).await?;
     ensure!(kept["metadata"]["deletionTimestamp"].is_null());
-    let node = has(&cluster, &format!("/api/v1/nodes/{away}"), &[]).await?;
+    let node = wait_for_fields(&cluster, &format!("/api/v1/nodes/{offline}"), &[]).await?;
     ensure!(!node["spec"]["taints"].to_string().contains("NoExecute"), "{node}");
 
     controls.clear_faults().await?;
     let image = [("/spec/containers/0/image", json!("new")), ("/status/phase", json!("Running"))];
-    pod_has(&cluster, "db-1", &image).await?;
+    wait_for_pod_fields(&cluster, "db-1", &image).await?;
     let updated = [("/status/updatedNumberScheduled", json!(2)), ("/status/numberAvailable", json!(2))];
-    has(&cluster, "/apis/apps/v1/namespaces/default/daemonsets/daemon", &updated).await?;
+    wait_for_fields(&cluster, "/apis/apps/v1/namespaces/default/daemonsets/daemon", &updated).await?;
     cluster.stop().await;
     Ok(())
 }

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use crate::cluster::Cluster;
-use crate::gateway_api::{address, answers, apply, fetch, web};
+use crate::gateway_api::{address, apply, fetch, wait_for_response, web};
 
 /// An Ingress to `web` for a host, whose Secret has the Ingress' name.
 fn ingress(name: &str, host: &str, annotations: Value) -> String {
@@ -55,8 +55,13 @@ async fn the_clusters_authority_signs_only_for_development() -> Result<()> {
     let issued = || eventually("a certificate", || async { Ok(secrets.get("app").await?) });
     let first = issued().await?;
     ensure!(first.type_.as_deref() == Some("kubernetes.io/tls"));
-    answers(&cluster, "app.localhost/", Some(&tls::client(None, &text(&first, "ca.crt")?)?), "Hello from")
-        .await?;
+    wait_for_response(
+        &cluster,
+        "app.localhost/",
+        Some(&tls::client(None, &text(&first, "ca.crt")?)?),
+        "Hello from",
+    )
+    .await?;
 
     secrets.delete("app", &DeleteParams::default()).await?;
     ensure!(text(&issued().await?, "tls.key")? != text(&first, "tls.key")?);
@@ -69,16 +74,16 @@ async fn the_clusters_authority_signs_only_for_development() -> Result<()> {
 }
 
 /// A cluster, and a Pebble for which every name leads to its node.
-struct Scene {
+struct Fixture {
     cluster: Cluster,
     directory: String,
     /// Trusts what Pebble issues.
-    visitor: ClientConfig,
+    client_tls: ClientConfig,
     _programs: [Child; 2],
     _dir: tempfile::TempDir,
 }
 
-impl Scene {
+impl Fixture {
     /// Without `has_port_80` Pebble looks for HTTP-01 where nothing listens. `None` where it is not installed.
     async fn start(has_port_80: bool) -> Result<Option<Self>> {
         let (Some(pebble), Some(name_server)) = (tool("pebble"), tool("pebble-challtestsrv")) else {
@@ -135,8 +140,8 @@ impl Scene {
             fetch(acme, "localhost/dir", Some(&trusting)).await?;
             fetch(management, "localhost/roots/0", Some(&trusting)).await
         });
-        let visitor = tls::client(None, &root.await?)?;
-        Ok(Some(Self { cluster, directory, visitor, _programs: programs, _dir: dir }))
+        let client_tls = tls::client(None, &root.await?)?;
+        Ok(Some(Self { cluster, directory, client_tls, _programs: programs, _dir: dir }))
     }
 }
 
@@ -176,12 +181,12 @@ async fn dns_webhook(name_server: SocketAddr) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acme_proves_names_by_http_and_wildcards_by_dns() -> Result<()> {
-    let Some(scene) = Scene::start(true).await? else { return Ok(()) };
-    let (cluster, visitor) = (&scene.cluster, Some(&scene.visitor));
+    let Some(fixture) = Fixture::start(true).await? else { return Ok(()) };
+    let (cluster, client_tls) = (&fixture.cluster, Some(&fixture.client_tls));
     cluster
         .apply(&ingress("shop", "shop.example.com", json!({"cert-manager.io/cluster-issuer": "letsencrypt"})))
         .await?;
-    answers(cluster, "shop.example.com/", visitor, "Hello from").await?;
+    wait_for_response(cluster, "shop.example.com/", client_tls, "Hello from").await?;
 
     let gateway = "gatewayClassName: coracle, listeners: [
         {name: all, port: 443, protocol: HTTPS, hostname: '*.example.org', tls: {certificateRefs: [{name: org}]}},
@@ -194,8 +199,8 @@ async fn acme_proves_names_by_http_and_wildcards_by_dns() -> Result<()> {
         "parentRefs: [{name: g}], rules: [{backendRefs: [{name: web, port: 80}]}]",
     )
     .await?;
-    answers(cluster, "any.example.org/", visitor, "Hello from").await?;
-    answers(cluster, "example.org/", visitor, "Hello from").await?;
+    wait_for_response(cluster, "any.example.org/", client_tls, "Hello from").await?;
+    wait_for_response(cluster, "example.org/", client_tls, "Hello from").await?;
 
     let handed =
         Api::<Secret>::namespaced(cluster.client(), "coracle-gateway").list(&ListParams::default()).await?;
@@ -203,14 +208,14 @@ async fn acme_proves_names_by_http_and_wildcards_by_dns() -> Result<()> {
         handed.items.len() == 2,
         "gateways have the two certificates, and no challenge or account: {handed:?}"
     );
-    scene.cluster.stop().await;
+    fixture.cluster.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acme_backs_off_after_a_failure_and_then_tries_tls_alpn() -> Result<()> {
-    let Some(scene) = Scene::start(false).await? else { return Ok(()) };
-    let cluster = &scene.cluster;
+    let Some(fixture) = Fixture::start(false).await? else { return Ok(()) };
+    let cluster = &fixture.cluster;
     // Any change of an Ingress has the controller look again.
     let touched = |round: &str| {
         ingress("shop", "shop.example.com", json!({"gateway.coracle.dev/issuer": "acme", "round": round}))
@@ -221,7 +226,7 @@ async fn acme_backs_off_after_a_failure_and_then_tries_tls_alpn() -> Result<()> 
     cluster.event("shop", "OrderDelayed").await?;
 
     let (accounts, name) =
-        (Api::<Secret>::namespaced(cluster.client(), "kube-system"), account_name(&scene.directory));
+        (Api::<Secret>::namespaced(cluster.client(), "kube-system"), account_name(&fixture.directory));
     let mut account = accounts.get(&name).await?;
     let mut orders: Vec<Value> = serde_json::from_str(&text(&account, "orders.json")?)?;
     ensure!(orders.len() == 1, "{orders:?}");
@@ -229,7 +234,7 @@ async fn acme_backs_off_after_a_failure_and_then_tries_tls_alpn() -> Result<()> 
     account.string_data = Some([("orders.json".to_owned(), json!(orders).to_string())].into());
     accounts.replace(&name, &PostParams::default(), &account).await?;
     cluster.apply(&touched("3")).await?;
-    answers(cluster, "shop.example.com/", Some(&scene.visitor), "Hello from").await?;
-    scene.cluster.stop().await;
+    wait_for_response(cluster, "shop.example.com/", Some(&fixture.client_tls), "Hello from").await?;
+    fixture.cluster.stop().await;
     Ok(())
 }

@@ -12,7 +12,7 @@ use kube::api::ListParams;
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::fake_nodes::{has, pod_has};
+use crate::fake_nodes::{wait_for_fields, wait_for_pod_fields};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -24,9 +24,9 @@ async fn a_cron_job_runs_when_its_day_has_come_and_its_job_expires() -> Result<(
     )?;
     let controls = cluster.controls();
     // Objects are stamped by the moved clock: by the machine's, this CronJob would have missed a run.
-    let begun = controls.advance(DAY * 400).await?;
+    let started_at = controls.advance(DAY * 400).await?;
     ensure!(other.controls().now().await? < Timestamp::now() + DAY);
-    let schedule = (begun + DAY * 10).strftime("0 0 %-d %-m *");
+    let schedule = (started_at + DAY * 10).strftime("0 0 %-d %-m *");
     let cron_job = format!(
         "apiVersion: batch/v1
 kind: CronJob
@@ -49,7 +49,7 @@ spec:
         Ok(all[0].status.as_ref().and_then(|it| it.completion_time.clone()).context("not yet")?.0)
     })
     .await?;
-    ensure!(completed > begun + DAY * 10, "{completed}");
+    ensure!(completed > started_at + DAY * 10, "{completed}");
     controls.advance(DAY).await?;
     eventually("the Job to expire", || async {
         ensure!(jobs.list(&ListParams::default()).await?.items.is_empty());
@@ -80,7 +80,7 @@ spec:
 ";
     cluster.apply(manifest).await?;
     cluster.ready_pod("default", "limited").await?;
-    let first = has(&cluster, "/api/v1/namespaces/default/secrets/shop", &[]).await?;
+    let first = wait_for_fields(&cluster, "/api/v1/namespaces/default/secrets/shop", &[]).await?;
     cluster.controls().advance(DAY * 1000).await?;
     let secrets: Api<Secret> = Api::default_namespaced(cluster.client());
     let renewed = eventually("another certificate", || async {
@@ -89,7 +89,7 @@ spec:
         Ok(data)
     })
     .await?;
-    pod_has(&cluster, "limited", &[("/status/reason", json!("DeadlineExceeded"))]).await?;
+    wait_for_pod_fields(&cluster, "limited", &[("/status/reason", json!("DeadlineExceeded"))]).await?;
     cluster.apply("{apiVersion: v1, kind: Pod, metadata: {name: later}, spec: {containers: [{name: c, image: coracle.local/samples/hello:latest}]}}").await?;
     let started = cluster
         .ready_pod("default", "later")

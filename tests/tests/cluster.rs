@@ -61,7 +61,7 @@ impl Builder {
 
     /// Nodes remove every image that no container uses, some seconds after it came.
     #[must_use]
-    pub fn without_room_for_images(mut self) -> Self {
+    pub fn aggressive_image_gc(mut self) -> Self {
         self.config.node.image_gc = Policy { high_percent: 0, low_percent: 0, min_age_s: 1, max_age_s: 0 };
         self
     }
@@ -141,7 +141,7 @@ impl Cluster {
     /// Describes a cluster of one worker without state on disk; await it to start it.
     #[must_use]
     pub fn start() -> Builder {
-        let config = ClusterConfig { port: 0, node_ip: own_address(), ..ClusterConfig::ephemeral() };
+        let config = ClusterConfig { port: 0, node_ip: unique_address(), ..ClusterConfig::ephemeral() };
         Builder { config }
     }
 
@@ -273,12 +273,12 @@ impl Cluster {
             let request =
                 format!("GET {path} HTTP/1.1\r\nHost: {address}:{port}\r\nConnection: close\r\n\r\n");
             stream.write_all(request.as_bytes()).await?;
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).await?;
-            anyhow::Ok(String::from_utf8_lossy(&answer).into_owned())
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await?;
+            anyhow::Ok(String::from_utf8_lossy(&response).into_owned())
         };
-        let answer = tokio::time::timeout(std::time::Duration::from_secs(10), exchange).await??;
-        let (head, body) = answer.split_once("\r\n\r\n").context("no HTTP answer")?;
+        let response = tokio::time::timeout(std::time::Duration::from_secs(10), exchange).await??;
+        let (head, body) = response.split_once("\r\n\r\n").context("no HTTP answer")?;
         let code = head.split(' ').nth(1).and_then(|c| c.parse().ok()).context("no status code")?;
         Ok((code, body.to_owned()))
     }
@@ -322,7 +322,7 @@ impl Cluster {
 
 /// A block of 127.0.0.0/8 that no other cluster of this machine uses: chosen by process and
 /// by a counter.
-fn own_address() -> Ipv4Addr {
+fn unique_address() -> Ipv4Addr {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     let block = std::process::id().wrapping_mul(31).wrapping_add(COUNTER.fetch_add(1, Ordering::Relaxed));
     // 127.1.0.0 to 127.254.255.0, the last byte counting nodes.

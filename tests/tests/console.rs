@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::outside;
 
 const HELLO: &[u8] = include_bytes!("../../wasm-samples/prebuilt/hello.wasm");
-const WHO: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+const WHOAMI: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
 /// `ann` may edit the namespace `team`, and nothing else.
 const TEAM: &str = "
@@ -60,16 +60,16 @@ impl Browser {
         cluster.apply(TEAM).await?;
         let request = Request::post("/api/v1/namespaces/team/serviceaccounts/ann/token");
         let request = request.header("content-type", "application/json").body(b"{\"spec\": {}}".to_vec())?;
-        let answer: Value = cluster.client().request(request).await?;
-        let ann = Self::at(cluster, 0, answer["status"]["token"].as_str().context("no token")?);
+        let response: Value = cluster.client().request(request).await?;
+        let ann = Self::at(cluster, 0, response["status"]["token"].as_str().context("no token")?);
         eventually("the role to hold", || ann.ok(Request::get("/api/v1/namespaces/team/pods"), json!(null)))
             .await?;
         Ok(ann)
     }
 
     async fn redeem(&self, code: &Value) -> Result<Self> {
-        let answer = self.ok(Request::post("/ui/api/session"), code.clone()).await?;
-        Ok(Self { token: answer["token"].as_str().context("no token")?.to_owned(), ..self.clone() })
+        let response = self.ok(Request::post("/ui/api/session"), code.clone()).await?;
+        Ok(Self { token: response["token"].as_str().context("no token")?.to_owned(), ..self.clone() })
     }
 
     async fn send(&self, mut request: Builder, body: impl Into<Bytes>) -> Result<Response<Incoming>> {
@@ -95,7 +95,7 @@ impl Browser {
     }
 
     async fn name(&self) -> Result<Value> {
-        Ok(self.ok(Request::post(WHO), json!({})).await?["status"]["userInfo"]["username"].take())
+        Ok(self.ok(Request::post(WHOAMI), json!({})).await?["status"]["userInfo"]["username"].take())
     }
 
     /// The lines of the history up to the first of which `is_last` holds.
@@ -146,23 +146,23 @@ async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_code_works_at_every_master_once_and_gives_no_more_than_its_maker_has() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
-    let (nobody, admin) = (Browser::at(&cluster, 1, ""), Browser::admin(&cluster, 1).await?);
+    let (anonymous, admin) = (Browser::at(&cluster, 1, ""), Browser::admin(&cluster, 1).await?);
     let at_first = Browser::at(&cluster, 0, &admin.token);
     ensure!(at_first.name().await? == "kubernetes-admin");
     let codes = || Request::post("/ui/api/codes");
-    ensure!(nobody.status(codes(), json!({})).await? == 401);
+    ensure!(anonymous.status(codes(), json!({})).await? == 401);
     ensure!(
-        nobody.status(Request::get("/version"), json!({})).await? == 401,
+        anonymous.status(Request::get("/version"), json!({})).await? == 401,
         "plain HTTP is never anonymous"
     );
     ensure!(admin.status(codes().header("impersonate-user", "bob"), json!({})).await? == 403);
     ensure!(admin.status(codes().header("sec-fetch-site", "cross-site"), json!({})).await? == 403);
 
     // A token is handed on as it is, so a session cannot prolong itself, nor outlive a ServiceAccount.
-    for maker in [&at_first, &Browser::ann(&cluster).await?] {
-        let code = maker.ok(codes(), json!({})).await?;
-        ensure!(nobody.redeem(&code).await?.token == maker.token);
-        ensure!(nobody.status(Request::post("/ui/api/session"), code).await? == 401);
+    for creator in [&at_first, &Browser::ann(&cluster).await?] {
+        let code = creator.ok(codes(), json!({})).await?;
+        ensure!(anonymous.redeem(&code).await?.token == creator.token);
+        ensure!(anonymous.status(Request::post("/ui/api/session"), code).await? == 401);
     }
 
     let socket = |token: &str| {
@@ -170,13 +170,13 @@ async fn a_code_works_at_every_master_once_and_gives_no_more_than_its_maker_has(
         let request = Request::get("/api/v1/namespaces?watch=true").header("connection", "upgrade");
         let request = request.header("upgrade", "websocket").header("sec-websocket-version", "13");
         let request = request.header("sec-websocket-key", STANDARD.encode([0; 16]));
-        nobody.send(request.header("sec-websocket-protocol", format!("{bearer}, binary.k8s.io")), "")
+        anonymous.send(request.header("sec-websocket-protocol", format!("{bearer}, binary.k8s.io")), "")
     };
     let opened = socket(&admin.token).await?;
     ensure!(opened.status() == 101 && opened.headers()["sec-websocket-protocol"] == "binary.k8s.io");
 
     ensure!(admin.status(Request::delete("/ui/api/session"), json!({})).await? == 204);
-    ensure!(at_first.status(Request::post(WHO), json!({})).await? == 401);
+    ensure!(at_first.status(Request::post(WHOAMI), json!({})).await? == 401);
     ensure!(socket(&admin.token).await?.status() == 401);
     cluster.stop().await;
     Ok(())
@@ -248,7 +248,7 @@ async fn what_a_pod_serves_never_has_the_origin_of_the_console() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (admin, ann) = (Browser::admin(&cluster, 0).await?, Browser::ann(&cluster).await?);
     deploy(&cluster, "default", "coracle.local/samples/hello").await?;
-    let (nobody, origin) = (Browser::at(&cluster, 0, ""), format!("http://{}", admin.address));
+    let (anonymous, origin) = (Browser::at(&cluster, 0, ""), format!("http://{}", admin.address));
     let page = json!({"namespace": "default", "resource": "pods", "name": "web", "port": "8080"});
     ensure!(ann.status(Request::post("/ui/api/pages"), page.clone()).await? == 403);
     let open = async |origin: &str| -> Result<http::Uri> {
@@ -261,31 +261,33 @@ async fn what_a_pod_serves_never_has_the_origin_of_the_console() -> Result<()> {
     let at_host =
         |path: &str| Request::get(path).header("host", own.authority().map_or("", |it| it.as_str()));
     for path in ["/api/v1/secrets", "/ui/api/config"] {
-        let answer = nobody.send(at_host(path).header("impersonate-user", "nobody"), "").await?;
-        ensure!(!answer.headers().contains_key("content-security-policy"));
-        ensure!(text_of(answer).await?.contains(&format!("GET {path}")));
+        let response = anonymous.send(at_host(path).header("impersonate-user", "nobody"), "").await?;
+        ensure!(!response.headers().contains_key("content-security-policy"));
+        ensure!(text_of(response).await?.contains(&format!("GET {path}")));
     }
-    ensure!(nobody.status(at_host("/%2e%2e/exec"), json!({})).await? == 400);
+    ensure!(anonymous.status(at_host("/%2e%2e/exec"), json!({})).await? == 400);
 
     let sandboxed = open("https://elsewhere.example").await?;
     let proxies = ["/api/v1/namespaces/default/pods/web:8080/proxy/", "/api/v1/nodes/node-1/proxy/healthz"];
-    for (browser, path) in [(&nobody, sandboxed.path()), (&admin, proxies[0]), (&admin, proxies[1])] {
-        let answer = browser.send(Request::get(path), "").await?;
-        let policy = answer.headers()["content-security-policy"].to_str()?;
-        ensure!(answer.status() == 200 && policy.starts_with("sandbox ") && !policy.contains("same-origin"));
+    for (browser, path) in [(&anonymous, sandboxed.path()), (&admin, proxies[0]), (&admin, proxies[1])] {
+        let response = browser.send(Request::get(path), "").await?;
+        let policy = response.headers()["content-security-policy"].to_str()?;
+        ensure!(
+            response.status() == 200 && policy.starts_with("sandbox ") && !policy.contains("same-origin")
+        );
         let script =
             Request::get(path).header("sec-fetch-dest", "script").header("sec-fetch-site", "same-origin");
         ensure!(browser.status(script, json!({})).await? == 403, "{path}");
     }
 
     admin.status(Request::delete("/ui/api/session"), json!({})).await?;
-    ensure!(nobody.status(at_host("/"), json!({})).await? == 410, "a page ends with its session");
+    ensure!(anonymous.status(at_host("/"), json!({})).await? == 410, "a page ends with its session");
     cluster.stop().await;
     Ok(())
 }
 
 /// An issuer whose ID token tells what it was asked with, and a Prometheus whose series do.
-fn others(parts: &Parts, body: &Value) -> Value {
+fn fake_upstreams(parts: &Parts, body: &Value) -> Value {
     let header =
         |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let (url, form) = (format!("https://{}", header("host")), body.as_str().unwrap_or_default());
@@ -314,7 +316,7 @@ async fn the_server_asks_the_issuer_and_prometheus_for_the_page() -> Result<()> 
         CertRequest { cn: "others".into(), org: None, sans: vec!["127.0.0.1".into()], usage: Usage::Server };
     let url = format!(
         "https://127.0.0.1:{}",
-        outside::serve(tls::server(&pki.issue(&request)?, None)?, others).await?
+        outside::serve(tls::server(&pki.issue(&request)?, None)?, fake_upstreams).await?
     );
     let file =
         |name: &str, text: &str| std::fs::write(dir.path().join(name), text).map(|()| dir.path().join(name));
@@ -334,25 +336,25 @@ async fn the_server_asks_the_issuer_and_prometheus_for_the_page() -> Result<()> 
     };
     let cluster = Cluster::start().agents(0).console(console);
     let cluster = cluster.security(|security| security.authentication_config = Some(authentication)).await?;
-    let nobody = Browser::at(&cluster, 0, "");
-    let config = nobody.ok(Request::get("/ui/api/config"), json!(null)).await?;
+    let anonymous = Browser::at(&cluster, 0, "");
+    let config = anonymous.ok(Request::get("/ui/api/config"), json!(null)).await?;
     ensure!(config["oidc"] == true && config["prometheus"] == true, "{config}");
 
-    let back = format!("http://{}/ui/oidc/callback", nobody.address);
+    let back = format!("http://{}/ui/oidc/callback", anonymous.address);
     let first = json!({"redirectUri": back, "state": "a&b", "codeChallenge": "c"});
-    let go = nobody.ok(Request::post("/ui/api/oidc/authorize"), first).await?["url"].to_string();
+    let go = anonymous.ok(Request::post("/ui/api/oidc/authorize"), first).await?["url"].to_string();
     let parts =
         ["/authorize?response_type=code&client_id=console", "scope=openid+email&state=a%26b", "method=S256"];
     ensure!(parts.iter().all(|part| go.contains(part)), "{go}");
     let token = || Request::post("/ui/api/oidc/token");
     let second = |back: &str, code: &str| json!({"redirectUri": back, "code": code, "codeVerifier": "v"});
-    let asked = nobody.ok(token(), second(&back, "good")).await?["token"].to_string();
+    let asked = anonymous.ok(token(), second(&back, "good")).await?["token"].to_string();
     ensure!(
         asked.contains(&STANDARD.encode("console:s3cret")) && asked.contains("code_verifier=v"),
         "{asked}"
     );
-    ensure!(nobody.status(token(), second(&back, "bad")).await? == 401);
-    ensure!(nobody.status(token(), second("https://evil.example/ui/oidc/callback", "good")).await? == 400);
+    ensure!(anonymous.status(token(), second(&back, "bad")).await? == 401);
+    ensure!(anonymous.status(token(), second("https://evil.example/ui/oidc/callback", "good")).await? == 400);
 
     let ann = Browser::ann(&cluster).await?;
     let lines = ann.history("namespace=team&kinds=pod&range=86400", |line| line["synced"] == true).await?;

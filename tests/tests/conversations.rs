@@ -18,33 +18,39 @@ use crate::cluster::Cluster;
 
 const CONVERSATIONS: &str = concat!(env!("CORACLE_ROOT"), "tests/conversations");
 /// Conversations that are replayed at once.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_recorded_conversation_agrees() -> Result<()> {
     let files = files(Path::new(CONVERSATIONS))?;
     ensure!(!files.is_empty(), "there are no conversations in {CONVERSATIONS}");
     let cluster = Cluster::start().agents(0).await?;
-    let server = Server::of(&cluster.kubeconfig())?;
-    let differing = replay(&server, &files, AT_ONCE).await;
+    let server = Server::from_kubeconfig(&cluster.kubeconfig())?;
+    let differing = replay(&server, &files, CONCURRENCY).await;
     // Some conversations wait for what happens by itself, with a limit that a busy machine
     // may miss: they get a second chance, one at a time.
     let files: Vec<PathBuf> = differing.into_iter().map(|(file, _)| file).collect();
     let differing = replay(&server, &files, 1).await;
-    let told: Vec<String> =
-        differing.iter().map(|(file, why)| format!("{}\n  {}", file.display(), why.join("\n  "))).collect();
-    ensure!(told.is_empty(), "{}", told.join("\n"));
+    let reports: Vec<String> = differing
+        .iter()
+        .map(|(file, differences)| format!("{}\n  {}", file.display(), differences.join("\n  ")))
+        .collect();
+    ensure!(reports.is_empty(), "{}", reports.join("\n"));
     cluster.stop().await;
     Ok(())
 }
 
 /// The conversations that differ, and in what.
-async fn replay(server: &Server, files: &[PathBuf], at_once: usize) -> Vec<(PathBuf, Vec<String>)> {
+async fn replay(server: &Server, files: &[PathBuf], concurrency: usize) -> Vec<(PathBuf, Vec<String>)> {
     let replayed = futures::stream::iter(files).map(|file| async move {
         let differences = step::replay(server, file).await;
         (file.clone(), differences.unwrap_or_else(|error| vec![format!("{error:#}")]))
     });
-    replayed.buffer_unordered(at_once).filter(|(_, why)| std::future::ready(!why.is_empty())).collect().await
+    replayed
+        .buffer_unordered(concurrency)
+        .filter(|(_, why)| std::future::ready(!why.is_empty()))
+        .collect()
+        .await
 }
 
 fn files(folder: &Path) -> Result<Vec<PathBuf>> {

@@ -211,7 +211,7 @@ spec:
 /// A kubectl that forwards a port. It ends when nobody can read any more what it says.
 struct Forwarder {
     _kubectl: Child,
-    _says: Lines<BufReader<ChildStdout>>,
+    _stdout: Lines<BufReader<ChildStdout>>,
     /// The port of this machine that it has chosen.
     port: u16,
 }
@@ -226,7 +226,7 @@ async fn forward(cluster: &Cluster, program: &Path, to: &str) -> Result<Forwarde
     let mut lines = BufReader::new(child.stdout.take().context("no output")?).lines();
     let line = lines.next_line().await?.context("kubectl forwards nothing")?;
     let port = line.split(" -> ").next().and_then(|from| from.rsplit(':').next()?.parse().ok());
-    Ok(Forwarder { _kubectl: child, _says: lines, port: port.context(line)? })
+    Ok(Forwarder { _kubectl: child, _stdout: lines, port: port.context(line)? })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,7 +13,11 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 
 /// Waits until the object at a path of the API has these values.
-pub(crate) async fn has(cluster: &Cluster, path: &str, values: &[(&str, Value)]) -> Result<Value> {
+pub(crate) async fn wait_for_fields(
+    cluster: &Cluster,
+    path: &str,
+    values: &[(&str, Value)],
+) -> Result<Value> {
     eventually(&format!("{path} to have {values:?}"), || async {
         let object: Value = cluster.client().request(http::Request::get(path).body(Vec::new())?).await?;
         ensure!(
@@ -27,8 +31,12 @@ pub(crate) async fn has(cluster: &Cluster, path: &str, values: &[(&str, Value)])
 }
 
 /// The same for a pod of namespace `default`.
-pub(crate) async fn pod_has(cluster: &Cluster, name: &str, values: &[(&str, Value)]) -> Result<Value> {
-    has(cluster, &format!("/api/v1/namespaces/default/pods/{name}"), values).await
+pub(crate) async fn wait_for_pod_fields(
+    cluster: &Cluster,
+    name: &str,
+    values: &[(&str, Value)],
+) -> Result<Value> {
+    wait_for_fields(cluster, &format!("/api/v1/namespaces/default/pods/{name}"), values).await
 }
 
 fn staged(name: &str, stages: &str, also: &str) -> String {
@@ -78,9 +86,18 @@ spec:
 ",
         )
         .await?;
-    has(&cluster, "/apis/apps/v1/namespaces/default/deployments/web", &[("/status/readyReplicas", json!(9))])
-        .await?;
-    has(&cluster, "/apis/batch/v1/namespaces/default/jobs/train", &[("/status/succeeded", json!(4))]).await?;
+    wait_for_fields(
+        &cluster,
+        "/apis/apps/v1/namespaces/default/deployments/web",
+        &[("/status/readyReplicas", json!(9))],
+    )
+    .await?;
+    wait_for_fields(
+        &cluster,
+        "/apis/batch/v1/namespaces/default/jobs/train",
+        &[("/status/succeeded", json!(4))],
+    )
+    .await?;
 
     let (nodes, pods) =
         (Api::<Node>::all(cluster.client()), Api::<Pod>::default_namespaced(cluster.client()));
@@ -123,11 +140,18 @@ async fn containers_live_as_their_stages_say() -> Result<()> {
     let status = "/status/containerStatuses/0";
     let at = |field: &str| format!("{status}/{field}");
     ensure!(cluster.event("missing", "Failed").await.is_ok());
-    pod_has(&cluster, "missing", &[(&at("state/waiting/reason"), json!("ImagePullBackOff"))]).await?;
+    wait_for_pod_fields(&cluster, "missing", &[(&at("state/waiting/reason"), json!("ImagePullBackOff"))])
+        .await?;
     ensure!(cluster.event("typo", "Failed").await?.contains("unknown field `exitAftr`"));
     cluster.event("slow", "Unhealthy").await?;
-    pod_has(&cluster, "slow", &[("/status/phase", json!("Running")), (&at("ready"), json!(false))]).await?;
-    pod_has(&cluster, "leaky", &[(&at("ready"), json!(true)), (&at("restartCount"), json!(0))]).await?;
+    wait_for_pod_fields(
+        &cluster,
+        "slow",
+        &[("/status/phase", json!("Running")), (&at("ready"), json!(false))],
+    )
+    .await?;
+    wait_for_pod_fields(&cluster, "leaky", &[(&at("ready"), json!(true)), (&at("restartCount"), json!(0))])
+        .await?;
 
     cluster.controls().advance(Duration::from_secs(3600)).await?;
     cluster.ready_pod("default", "slow").await?;
@@ -136,7 +160,7 @@ async fn containers_live_as_their_stages_say() -> Result<()> {
         (&*at("restartCount"), json!(1)),
         (&*at("lastState/terminated/reason"), json!("OOMKilled")),
     ];
-    pod_has(&cluster, "leaky", &again).await?;
+    wait_for_pod_fields(&cluster, "leaky", &again).await?;
     cluster.stop().await;
     Ok(())
 }

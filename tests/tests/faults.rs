@@ -12,7 +12,7 @@ use kube::api::{ListParams, PostParams, WatchEvent, WatchParams};
 use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::fake_nodes::{has, pod_has};
+use crate::fake_nodes::{wait_for_fields, wait_for_pod_fields};
 
 fn only(resource: &str) -> RequestMatch {
     RequestMatch { resources: vec![resource.to_owned()], ..RequestMatch::default() }
@@ -43,11 +43,15 @@ spec:
     })
     .await?;
     // It has told nobody.
-    pod_has(&cluster, "door", &[("/status/containerStatuses/0/ready", json!(true))]).await?;
+    wait_for_pod_fields(&cluster, "door", &[("/status/containerStatuses/0/ready", json!(true))]).await?;
     controls.advance(Duration::from_secs(60)).await?;
-    has(&cluster, "/api/v1/nodes/node-1", &[("/spec/taints/0/key", json!("node.kubernetes.io/unreachable"))])
-        .await?;
-    let other = has(&cluster, "/api/v1/nodes/fake-1", &[]).await?;
+    wait_for_fields(
+        &cluster,
+        "/api/v1/nodes/node-1",
+        &[("/spec/taints/0/key", json!("node.kubernetes.io/unreachable"))],
+    )
+    .await?;
+    let other = wait_for_fields(&cluster, "/api/v1/nodes/fake-1", &[]).await?;
     ensure!(
         !other.to_string().contains("Unknown"),
         "a node that runs is not silent in the time that is skipped"
@@ -86,7 +90,7 @@ async fn requests_fail_or_wait_but_the_clusters_own() -> Result<()> {
     ensure!(controls.inject(Fault::Api(writes.clone())).await.is_err(), "it would do nothing");
     controls.inject(Fault::Api(RequestFault { status: Some(500), ..writes })).await?;
     cluster.apply("{apiVersion: v1, kind: Namespace, metadata: {name: new}}").await?;
-    has(&cluster, "/api/v1/namespaces/new/configmaps/kube-root-ca.crt", &[]).await?;
+    wait_for_fields(&cluster, "/api/v1/namespaces/new/configmaps/kube-root-ca.crt", &[]).await?;
 
     let slow = RequestFault { matching: only("configmaps"), delay_ms: 3_600_000, ..Default::default() };
     controls.inject(Fault::Api(slow)).await?;

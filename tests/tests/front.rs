@@ -17,7 +17,7 @@ spec:
 ";
 
 /// Status, header fields and body of the answer to a request without a body.
-async fn ask(cluster: &Cluster, method: &str, path: &str) -> Result<(StatusCode, http::HeaderMap, Vec<u8>)> {
+async fn send(cluster: &Cluster, method: &str, path: &str) -> Result<(StatusCode, http::HeaderMap, Vec<u8>)> {
     let request = Request::builder().method(method).uri(path).body(kube::client::Body::empty())?;
     let (parts, body) = cluster.client().send(request).await?.into_parts();
     let body = body.collect().await.map_err(|error| anyhow::anyhow!("{error}"))?.to_bytes().to_vec();
@@ -28,14 +28,14 @@ async fn ask(cluster: &Cluster, method: &str, path: &str) -> Result<(StatusCode,
 async fn answers_to_head_have_no_body() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     for path in ["/healthz", "/version", "/apis", "/openapi/v2", "/nowhere", "/api/v1/namespaces/default"] {
-        let (status, headers, body) = ask(&cluster, "HEAD", path).await?;
+        let (status, headers, body) = send(&cluster, "HEAD", path).await?;
         ensure!(body.is_empty(), "{path}: {status} with {} bytes", body.len());
         let length =
             headers.get("content-length").and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
         ensure!(length.is_none_or(|length| length > 0), "{path}: {headers:?}");
     }
-    let (_, _, body) = ask(&cluster, "GET", "/healthz").await?;
-    let (_, head, _) = ask(&cluster, "HEAD", "/healthz").await?;
+    let (_, _, body) = send(&cluster, "GET", "/healthz").await?;
+    let (_, head, _) = send(&cluster, "HEAD", "/healthz").await?;
     ensure!(head["content-length"].to_str()? == body.len().to_string(), "{head:?}");
     cluster.stop().await;
     Ok(())
@@ -48,17 +48,17 @@ async fn a_proxy_is_a_directory() -> Result<()> {
     cluster.ready_pod("default", "web").await?;
     let pod = "/api/v1/namespaces/default/pods/web:8080/proxy";
     for proxy in [pod, "/api/v1/nodes/node-1/proxy", "/api/v1/namespaces/default/services/kubernetes/proxy"] {
-        let (status, headers, _) = ask(&cluster, "GET", &format!("{proxy}?a=b")).await?;
+        let (status, headers, _) = send(&cluster, "GET", &format!("{proxy}?a=b")).await?;
         ensure!(status == StatusCode::MOVED_PERMANENTLY, "{proxy}: {status}");
         ensure!(headers["location"] == format!("{proxy}/?a=b"), "{headers:?}");
     }
     eventually("the pod to answer", || async {
-        let (status, _, body) = ask(&cluster, "GET", &format!("{pod}/")).await?;
+        let (status, _, body) = send(&cluster, "GET", &format!("{pod}/")).await?;
         ensure!(status == StatusCode::OK && !body.is_empty(), "{status}");
         Ok(())
     })
     .await?;
-    let (status, ..) = ask(&cluster, "GET", "/api/v1/namespaces/default/pods/nobody/proxy").await?;
+    let (status, ..) = send(&cluster, "GET", "/api/v1/namespaces/default/pods/nobody/proxy").await?;
     ensure!(status == StatusCode::NOT_FOUND, "{status}");
     cluster.stop().await;
     Ok(())

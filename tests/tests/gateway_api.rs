@@ -45,10 +45,10 @@ pub async fn address(cluster: &Cluster, port: u16) -> Result<SocketAddr> {
 pub async fn fetch(address: SocketAddr, url: &str, tls: Option<&ClientConfig>) -> Result<String> {
     async fn exchange(mut io: impl AsyncRead + AsyncWrite + Unpin, request: String) -> Result<String> {
         io.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
-        let end = io.read_to_end(&mut answer).await;
-        ensure!(!answer.is_empty(), "no answer: {end:?}");
-        Ok(String::from_utf8(answer)?)
+        let mut response = Vec::new();
+        let end = io.read_to_end(&mut response).await;
+        ensure!(!response.is_empty(), "no answer: {end:?}");
+        Ok(String::from_utf8(response)?)
     }
     let (host, path) = url.split_once('/').context("no path")?;
     let request = format!("GET /{path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
@@ -60,10 +60,15 @@ pub async fn fetch(address: SocketAddr, url: &str, tls: Option<&ClientConfig>) -
 }
 
 /// Waits for an answer that has `text`.
-pub async fn answers(cluster: &Cluster, url: &str, tls: Option<&ClientConfig>, text: &str) -> Result<()> {
+pub async fn wait_for_response(
+    cluster: &Cluster,
+    url: &str,
+    tls: Option<&ClientConfig>,
+    text: &str,
+) -> Result<()> {
     eventually(&format!("{url} to answer {text:?}"), || async {
-        let answer = fetch(address(cluster, if tls.is_some() { 443 } else { 80 }).await?, url, tls).await?;
-        ensure!(answer.contains(text), "{answer}");
+        let response = fetch(address(cluster, if tls.is_some() { 443 } else { 80 }).await?, url, tls).await?;
+        ensure!(response.contains(text), "{response}");
         Ok(())
     })
     .await
@@ -82,11 +87,11 @@ async fn get(cluster: &Cluster, path: String) -> Result<Value> {
 }
 
 /// Waits for a condition, as `Type:Reason`, at a place in the status of `plural/name`.
-async fn reports(cluster: &Cluster, object: &str, place: &str, condition: &str) -> Result<()> {
+async fn wait_for_condition(cluster: &Cluster, object: &str, pointer: &str, condition: &str) -> Result<()> {
     let (type_, reason) = condition.split_once(':').context("no reason")?;
     eventually(&format!("{object} to report {condition}"), || async {
         let object = get(cluster, format!("{GROUP}/namespaces/default/{object}")).await?;
-        let conditions = object.pointer(&format!("/status{place}/conditions")).and_then(Value::as_array);
+        let conditions = object.pointer(&format!("/status{pointer}/conditions")).and_then(Value::as_array);
         let is_current = |it: &Value| it["observedGeneration"] == object["metadata"]["generation"];
         let is_it = |it: &Value| it["type"] == type_ && it["reason"] == reason && is_current(it);
         ensure!(conditions.is_some_and(|all| all.iter().any(is_it)), "{}", object["status"]);
@@ -111,23 +116,23 @@ async fn routes_lead_to_pods_and_across_namespaces_only_with_a_grant() -> Result
         {matches: [{queryParams: [{name: to, value: shop}]}], backendRefs: [{name: web, namespace: shop, port: 80}]}]";
     apply(&cluster, "HTTPRoute", "name: r", route).await?;
 
-    answers(&cluster, "x.a.test/old/page", None, "Hello from web-default\nGET /new/page").await?;
-    answers(&cluster, "b.test/old", None, "GET /new\n").await?;
-    answers(&cluster, "c.test/old", None, "HTTP/1.1 404").await?;
-    answers(&cluster, "b.test/?to=shop", None, "HTTP/1.1 500").await?;
-    reports(&cluster, "gateways/g", "", "Programmed:Programmed").await?;
-    reports(&cluster, "listenersets/more", "", "Programmed:Programmed").await?;
-    reports(&cluster, "httproutes/r", "/parents/1", "ResolvedRefs:RefNotPermitted").await?;
+    wait_for_response(&cluster, "x.a.test/old/page", None, "Hello from web-default\nGET /new/page").await?;
+    wait_for_response(&cluster, "b.test/old", None, "GET /new\n").await?;
+    wait_for_response(&cluster, "c.test/old", None, "HTTP/1.1 404").await?;
+    wait_for_response(&cluster, "b.test/?to=shop", None, "HTTP/1.1 500").await?;
+    wait_for_condition(&cluster, "gateways/g", "", "Programmed:Programmed").await?;
+    wait_for_condition(&cluster, "listenersets/more", "", "Programmed:Programmed").await?;
+    wait_for_condition(&cluster, "httproutes/r", "/parents/1", "ResolvedRefs:RefNotPermitted").await?;
 
     let grant = "from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: default}], to: [{group: '', kind: Service}]";
     apply(&cluster, "ReferenceGrant", "name: web, namespace: shop", grant).await?;
-    answers(&cluster, "b.test/?to=shop", None, "Hello from web-shop").await?;
-    reports(&cluster, "httproutes/r", "/parents/1", "ResolvedRefs:ResolvedRefs").await?;
+    wait_for_response(&cluster, "b.test/?to=shop", None, "Hello from web-shop").await?;
+    wait_for_condition(&cluster, "httproutes/r", "/parents/1", "ResolvedRefs:ResolvedRefs").await?;
 
     let grant =
         http::Request::delete(format!("{GROUP}/namespaces/shop/referencegrants/web")).body(Vec::new())?;
     cluster.client().request_text(grant).await?;
-    answers(&cluster, "b.test/?to=shop", None, "HTTP/1.1 500").await?;
+    wait_for_response(&cluster, "b.test/?to=shop", None, "HTTP/1.1 500").await?;
     cluster.stop().await;
     Ok(())
 }
@@ -149,9 +154,9 @@ async fn gateways_of_a_class_with_a_range_do_not_meet() -> Result<()> {
         eventually(&format!("Gateway {name} to answer at its address"), || async {
             let gateway = get(&cluster, format!("{GROUP}/namespaces/default/gateways/{name}")).await?;
             let ip = gateway["status"]["addresses"][0]["value"].as_str().context("no address")?.parse()?;
-            let answer =
+            let response =
                 fetch(SocketAddr::new(ip, address(&cluster, 80).await?.port()), "same.test/", None).await?;
-            ensure!(answer.contains(&format!("location: http://{name}.test")), "{answer}");
+            ensure!(response.contains(&format!("location: http://{name}.test")), "{response}");
             Ok(())
         })
         .await?;
@@ -185,7 +190,7 @@ async fn tls_is_terminated_passed_through_and_spoken_to_backends() -> Result<()>
     })
     .await?;
     let of_cluster = tls::client(None, root["data"]["ca.crt"].as_str().context("no root")?)?;
-    answers(&cluster, "kubernetes.default.svc/version", Some(&of_cluster), "gitVersion").await?;
+    wait_for_response(&cluster, "kubernetes.default.svc/version", Some(&of_cluster), "gitVersion").await?;
 
     let pki = Pki::load_or_create(None)?;
     let server = pki.issue(&CertRequest {
@@ -203,17 +208,17 @@ async fn tls_is_terminated_passed_through_and_spoken_to_backends() -> Result<()>
     let clients = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "clients"}, "data": {"ca.crt": pki.ca_pem()}});
     cluster.apply(&format!("{clients}\n---\n{}", secret(&server.key_pem))).await?;
     let known = tls::client(Some(&client), pki.ca_pem())?;
-    answers(&cluster, "a.test/version", Some(&known), "gitVersion").await?;
-    reports(&cluster, "backendtlspolicies/p", "/ancestors/0", "Accepted:Accepted").await?;
+    wait_for_response(&cluster, "a.test/version", Some(&known), "gitVersion").await?;
+    wait_for_condition(&cluster, "backendtlspolicies/p", "/ancestors/0", "Accepted:Accepted").await?;
     let stranger =
         fetch(address(&cluster, 443).await?, "a.test/version", Some(&tls::client(None, pki.ca_pem())?)).await;
     ensure!(stranger.is_err(), "{stranger:?}");
 
     apply(&cluster, "BackendTLSPolicy", "name: p", &policy("somebody.else")).await?;
-    answers(&cluster, "a.test/version", Some(&known), "HTTP/1.1 50").await?;
-    reports(&cluster, "gateways/g", "/listeners/0", "ResolvedRefs:ResolvedRefs").await?;
+    wait_for_response(&cluster, "a.test/version", Some(&known), "HTTP/1.1 50").await?;
+    wait_for_condition(&cluster, "gateways/g", "/listeners/0", "ResolvedRefs:ResolvedRefs").await?;
     cluster.apply(&secret(&client.key_pem)).await?;
-    reports(&cluster, "gateways/g", "/listeners/0", "ResolvedRefs:InvalidCertificateRef").await?;
+    wait_for_condition(&cluster, "gateways/g", "/listeners/0", "ResolvedRefs:InvalidCertificateRef").await?;
     cluster.stop().await;
     Ok(())
 }

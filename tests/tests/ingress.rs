@@ -82,9 +82,9 @@ async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> Res
     stream
         .write_all(format!("GET {path} HTTP/1.1\r\nhost: {HOST}\r\nconnection: close\r\n\r\n").as_bytes())
         .await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    let (head, body) = response.split_once("\r\n\r\n").context("no answer")?;
     Ok((head[9..12].parse()?, body.to_owned()))
 }
 
@@ -94,9 +94,9 @@ async fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
 
 async fn answers_with(address: SocketAddr, status: u16) -> Result<String> {
     eventually(&format!("status {status}"), || async {
-        let answer = get(address, "/").await?;
-        ensure!(answer.0 == status, "{answer:?}");
-        Ok(answer.1)
+        let response = get(address, "/").await?;
+        ensure!(response.0 == status, "{response:?}");
+        Ok(response.1)
     })
     .await
 }
@@ -141,10 +141,10 @@ async fn a_new_certificate_counts_at_once_and_nodes_get_nothing_else() -> Result
         cluster.apply(&secret.to_string()).await?;
         let connector =
             tokio_rustls::TlsConnector::from(Arc::new(coracle_pki::tls::client(None, authority.ca_pem())?));
-        let answer = eventually("the certificate of this authority", || async {
+        let response = eventually("the certificate of this authority", || async {
             ask(connector.connect(HOST.try_into()?, TcpStream::connect(nodes[0][1]).await?).await?, "/").await
         });
-        ensure!(answer.await?.0 == 200);
+        ensure!(response.await?.0 == 200);
     }
     let copies: Api<Secret> = Api::namespaced(cluster.client(), "coracle-gateway");
     let copied = copies.list(&ListParams::default()).await?.items;
@@ -185,8 +185,8 @@ async fn rollouts_and_evictions_lose_no_request() -> Result<()> {
     let is_done = AtomicBool::new(false);
     let load = try_join_all(nodes.iter().cycle().take(4).map(async |[http, _]| {
         while !is_done.load(Ordering::Relaxed) {
-            let answer = get(*http, "/").await?;
-            ensure!(answer.0 == 200, "{answer:?}");
+            let response = get(*http, "/").await?;
+            ensure!(response.0 == 200, "{response:?}");
         }
         Ok(())
     }));
@@ -222,15 +222,16 @@ async fn the_death_of_a_node_with_most_pods_loses_no_request() -> Result<()> {
     let burst = async || try_join_all((0..50).map(|_| get(survivor, "/"))).await;
     // This also fills the pools with connections that are about to break.
     eventually("answers of all pods", || async {
-        let answers: BTreeSet<_> = burst().await?.into_iter().filter(|answer| answer.0 == 200).collect();
-        ensure!(answers.len() == 7, "{answers:?}");
+        let responses: BTreeSet<_> =
+            burst().await?.into_iter().filter(|response| response.0 == 200).collect();
+        ensure!(responses.len() == 7, "{responses:?}");
         Ok(())
     })
     .await?;
     cluster.controls().inject(Fault::NodeDown("node-2".to_owned())).await?;
     for _ in 0..5 {
-        let answers = burst().await?;
-        ensure!(answers.iter().all(|answer| answer.0 == 200), "{answers:?}");
+        let responses = burst().await?;
+        ensure!(responses.iter().all(|response| response.0 == 200), "{responses:?}");
     }
     cluster.stop().await;
     Ok(())
@@ -270,8 +271,8 @@ async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> 
         Ok(())
     })
     .await?;
-    let answers = try_join_all((0..100).map(|_| get(http, "/"))).await?;
-    ensure!(answers.iter().all(|answer| answer.0 == 200), "{answers:?}");
+    let responses = try_join_all((0..100).map(|_| get(http, "/"))).await?;
+    ensure!(responses.iter().all(|response| response.0 == 200), "{responses:?}");
     cluster.stop().await;
     Ok(())
 }
@@ -301,8 +302,8 @@ async fn a_request_for_which_no_pod_comes_is_told_why() -> Result<()> {
     cluster.controls().inject(Fault::Api(refusal)).await?;
     eventually("the other reason", || async {
         // Two, so that the load changes and is reported.
-        let whys = try_join_all([(); 2].map(|()| answers_with(nodes[0][0], 503))).await?;
-        ensure!(whys[0].contains("takes no writes"), "{whys:?}");
+        let reasons = try_join_all([(); 2].map(|()| answers_with(nodes[0][0], 503))).await?;
+        ensure!(reasons[0].contains("takes no writes"), "{reasons:?}");
         Ok(())
     })
     .await?;

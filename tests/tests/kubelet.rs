@@ -28,7 +28,7 @@ fn container(pod: &Pod) -> Option<&ContainerStatus> {
 }
 
 /// Waits for the pod's container to end, and returns exit code and reason.
-async fn ended(cluster: &Cluster, name: &str) -> Result<(i32, String, String)> {
+async fn wait_for_exit(cluster: &Cluster, name: &str) -> Result<(i32, String, String)> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually(&format!("{name} to end"), || async {
         let pod = pods.get(name).await?;
@@ -90,7 +90,7 @@ stringData: {token: s3cret}
 ";
     let args = "args, env, 'cat:/etc/settings/motd.txt', 'write:/work/a=written', 'cat:/work/a', 'exit:7'";
     cluster.apply(&cli("show", args, extra)).await?;
-    ensure!(ended(&cluster, "show").await?.0 == 7);
+    ensure!(wait_for_exit(&cluster, "show").await?.0 == 7);
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let log = pods.logs("show", &LogParams::default()).await?;
     for wanted in [
@@ -118,7 +118,7 @@ async fn a_service_account_token_is_mounted_and_works() -> Result<()> {
     let cluster = Cluster::start().await?;
     let args = "'cat:/var/run/secrets/kubernetes.io/serviceaccount/token'";
     cluster.apply(&cli("tok", args, "")).await?;
-    ensure!(ended(&cluster, "tok").await?.0 == 0);
+    ensure!(wait_for_exit(&cluster, "tok").await?.0 == 0);
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let token = pods.logs("tok", &LogParams::default()).await?;
     ensure!(token.trim().split('.').count() == 3, "{token}");
@@ -131,18 +131,18 @@ async fn ends_have_the_reasons_that_users_know() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&cli("ok", "'exit:0'", "")).await?;
     cluster.apply(&cli("err", "'exit:3'", "")).await?;
-    ensure!(ended(&cluster, "ok").await? == (0, "Completed".into(), String::new()));
-    let (code, reason, _) = ended(&cluster, "err").await?;
+    ensure!(wait_for_exit(&cluster, "ok").await? == (0, "Completed".into(), String::new()));
+    let (code, reason, _) = wait_for_exit(&cluster, "err").await?;
     ensure!((code, reason.as_str()) == (3, "Error"));
 
     let hog =
         cli("hog", "", "    resources: {limits: {memory: 32Mi}}\n").replace("samples/cli", "samples/memhog");
     cluster.apply(&hog).await?;
-    let (code, reason, _) = ended(&cluster, "hog").await?;
+    let (code, reason, _) = wait_for_exit(&cluster, "hog").await?;
     ensure!((code, reason.as_str()) == (137, "OOMKilled"));
 
     cluster.apply(&cli("trap", "", "").replace("samples/cli", "samples/crash")).await?;
-    let (code, reason, message) = ended(&cluster, "trap").await?;
+    let (code, reason, message) = wait_for_exit(&cluster, "trap").await?;
     ensure!(reason == "Error" && code > 128 && message.contains("unreachable"), "{code} {reason} {message}");
 
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
@@ -183,7 +183,7 @@ spec:
 "
             ))
             .await?;
-        let (code, _, message) = ended(&cluster, name).await?;
+        let (code, _, message) = wait_for_exit(&cluster, name).await?;
         ensure!((code, message.as_str()) == expected, "{code} {message}");
     }
     cluster.stop().await;
@@ -216,7 +216,7 @@ async fn a_spinning_guest_is_killed_and_disturbs_nobody() -> Result<()> {
     cluster.apply(&spin).await?;
     cluster.ready_pod("default", "spin").await?;
     cluster.apply(&cli("beside", "'exit:0'", "")).await?;
-    ensure!(ended(&cluster, "beside").await?.0 == 0);
+    ensure!(wait_for_exit(&cluster, "beside").await?.0 == 0);
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     pods.delete("spin", &DeleteParams::default()).await?;
     eventually("the spinning pod to be gone", || async {
@@ -279,7 +279,7 @@ spec:
 ",
         )
         .await?;
-    ensure!(ended(&cluster, "staged").await?.0 == 0);
+    ensure!(wait_for_exit(&cluster, "staged").await?.0 == 0);
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     ensure!(pods.logs("staged", &LogParams::default()).await?.contains("prepared"));
     cluster.stop().await;

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 
-async fn refused(client: &kube::Client, path: &str, body: Vec<u8>, wanted: u16) -> Result<()> {
+async fn refused(client: &kube::Client, path: &str, body: Vec<u8>, expected: u16) -> Result<()> {
     let request = http_request(path, body)?;
     match client.request::<Value>(request).await {
-        Err(kube::Error::Api(status)) => ensure!(status.code == wanted, "{path}: {status:?}"),
+        Err(kube::Error::Api(status)) => ensure!(status.code == expected, "{path}: {status:?}"),
         other => anyhow::bail!("{path}: {other:?}"),
     }
     Ok(())

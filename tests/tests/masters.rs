@@ -25,12 +25,12 @@ fn service(name: &str) -> Result<Service> {
     Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}))?)
 }
 
-async fn masters_in_endpoints(client: &Client, wanted: usize) -> Result<()> {
+async fn masters_in_endpoints(client: &Client, expected: usize) -> Result<()> {
     let endpoints: Api<Endpoints> = Api::default_namespaced(client.clone());
-    eventually(&format!("{wanted} masters behind default/kubernetes"), || async {
+    eventually(&format!("{expected} masters behind default/kubernetes"), || async {
         let subsets = endpoints.get("kubernetes").await?.subsets.unwrap_or_default();
         let addresses: usize = subsets.iter().map(|s| s.addresses.as_ref().map_or(0, Vec::len)).sum();
-        ensure!(addresses == wanted, "there are {addresses}");
+        ensure!(addresses == expected, "there are {addresses}");
         Ok(())
     })
     .await
@@ -46,16 +46,16 @@ async fn what_one_master_does_all_know() -> Result<()> {
     let version =
         maps(2).list(&ListParams::default()).await?.metadata.resource_version.context("no version")?;
     let mut seen = maps(2).watch(&WatchParams::default(), &version).await?.boxed();
-    let mut wanted = Vec::new();
+    let mut expected = Vec::new();
     for n in 0..12 {
         let name = format!("m{n}");
-        let made = maps(n % 3).create(&PostParams::default(), &map(&name)?).await?;
+        let created = maps(n % 3).create(&PostParams::default(), &map(&name)?).await?;
         // Who has written may read it anywhere.
         let found = maps((n + 1) % 3).get(&name).await?;
-        ensure!(found.metadata.uid == made.metadata.uid);
-        wanted.push(name);
+        ensure!(found.metadata.uid == created.metadata.uid);
+        expected.push(name);
     }
-    for name in &wanted {
+    for name in &expected {
         let event = seen.try_next().await?.context("the watch ended")?;
         let WatchEvent::Added(added) = event else { anyhow::bail!("{event:?}") };
         ensure!(added.metadata.name.as_ref() == Some(name), "{:?} in place of {name}", added.metadata.name);
@@ -89,15 +89,15 @@ async fn masters_never_give_an_address_twice() -> Result<()> {
         let at = services(n % 3);
         async move { anyhow::Ok(at.create(&PostParams::default(), &service(&format!("s{n}"))?).await?) }
     });
-    let made = try_join_all(making).await?;
+    let created = try_join_all(making).await?;
     let addresses: BTreeSet<String> =
-        made.iter().filter_map(|s| s.spec.as_ref()?.cluster_ip.clone()).collect();
+        created.iter().filter_map(|s| s.spec.as_ref()?.cluster_ip.clone()).collect();
     let ports: BTreeSet<i32> =
-        made.iter().filter_map(|s| s.spec.as_ref()?.ports.as_ref()?.first()?.node_port).collect();
+        created.iter().filter_map(|s| s.spec.as_ref()?.ports.as_ref()?.first()?.node_port).collect();
     ensure!((addresses.len(), ports.len()) == (60, 60), "{addresses:?} {ports:?}");
 
     // What is freed at one master may be asked for at another; what is taken may not.
-    let taken = made[0].spec.as_ref().and_then(|s| s.cluster_ip.clone()).context("no address")?;
+    let taken = created[0].spec.as_ref().and_then(|s| s.cluster_ip.clone()).context("no address")?;
     let asking = |name: &str| -> Result<Service> {
         let spec = json!({"clusterIP": taken, "ports": [{"port": 80}]});
         Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}))?)

@@ -149,7 +149,7 @@ spec:
 
 /// Asks for the address of `kube-dns.kube-system.svc.cluster.local` by datagram and by connection, and shows the last
 /// four bytes of the answers.
-const ASKER: &str = r#"apiVersion: v1
+const DNS_CLIENT: &str = r#"apiVersion: v1
 kind: Pod
 metadata: {name: asker}
 spec:
@@ -175,7 +175,7 @@ spec:
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_asks_the_name_server_by_packets() -> Result<()> {
     let cluster = Cluster::start().await?;
-    cluster.apply(ASKER).await?;
+    cluster.apply(DNS_CLIENT).await?;
     cluster.ready_pod("default", "asker").await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let log = eventually("the answers", || async {

@@ -24,7 +24,7 @@ spec:
 const CALLERS: [(&str, &str, &str); 3] =
     [("friend", "default", "node-1"), ("stranger", "default", "node-2"), ("visitor", "ops", "node-2")];
 
-const NOBODY: &str = "apiVersion: networking.k8s.io/v1
+const DENY_ALL: &str = "apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: nobody}
 spec: {podSelector: {}, policyTypes: [Ingress]}
@@ -65,12 +65,12 @@ async fn reaches(cluster: &Cluster, caller: &str, namespace: &str, address: &str
     }
 }
 
-async fn only(cluster: &Cluster, address: &str, wanted: &[&str]) -> Result<()> {
+async fn only(cluster: &Cluster, address: &str, allowed: &[&str]) -> Result<()> {
     // At once, since a refusal takes its time.
     let callers = CALLERS.map(|(caller, namespace, _)| async move {
-        eventually(&format!("only {wanted:?} to reach the server"), || async {
+        eventually(&format!("only {allowed:?} to reach the server"), || async {
             let reaches = reaches(cluster, caller, namespace, address).await?;
-            ensure!(reaches == wanted.contains(&caller), "{caller}: {reaches}");
+            ensure!(reaches == allowed.contains(&caller), "{caller}: {reaches}");
             Ok(())
         })
         .await
@@ -100,7 +100,7 @@ spec:
     let address = web.status.and_then(|status| status.pod_ip).context("no address")?;
     only(&cluster, &address, &["friend", "stranger", "visitor"]).await?;
 
-    cluster.apply(NOBODY).await?;
+    cluster.apply(DENY_ALL).await?;
     only(&cluster, &address, &[]).await?;
     let by_its_node = "/api/v1/namespaces/default/pods/web:8080/proxy/";
     let body = cluster.client().request_text(http::Request::get(by_its_node).body(Vec::new())?).await?;

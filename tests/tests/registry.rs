@@ -88,8 +88,8 @@ spec:
 }
 
 /// Makes the pull secret `login` of what proves a user to the registry.
-async fn give_login(cluster: &Cluster, registry: &DockerRegistry, proof: Value) -> Result<()> {
-    let login = json!({"auths": {&registry.host: proof}}).to_string();
+async fn create_pull_secret(cluster: &Cluster, registry: &DockerRegistry, auth: Value) -> Result<()> {
+    let login = json!({"auths": {&registry.host: auth}}).to_string();
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "login"},
         "type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": login},
@@ -101,16 +101,16 @@ async fn give_login(cluster: &Cluster, registry: &DockerRegistry, proof: Value) 
 fn puller_of(master: &ClusterRegistry) -> Result<Puller> {
     let puller = Puller::from(Store::open(None)?);
     let servers = coracle_client::ApiServers::new(&[&master.url])?;
-    puller.join(servers.dialer(), master.tls.clone(), move || servers.urls());
+    puller.set_cluster_registry(servers.dialer(), master.tls.clone(), move || servers.urls());
     Ok(puller)
 }
 
 /// Why something was refused, that must be.
-fn refusal<T, E>(outcome: std::result::Result<T, E>) -> Result<E> {
+fn expect_error<T, E>(outcome: std::result::Result<T, E>) -> Result<E> {
     outcome.err().context("it was not refused")
 }
 
-async fn says(cluster: &Cluster, pod: &str, text: &str) -> Result<()> {
+async fn wait_for_log(cluster: &Cluster, pod: &str, text: &str) -> Result<()> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually(&format!("{pod} to say {text}"), || async {
         let log = pods.logs(pod, &LogParams::default()).await?;
@@ -123,9 +123,9 @@ async fn says(cluster: &Cluster, pod: &str, text: &str) -> Result<()> {
 /// Waits for an event about a pod; its message.
 async fn event(cluster: &Cluster, pod: &str, reason: &str, text: &str) -> Result<String> {
     let events: Api<Event> = Api::default_namespaced(cluster.client());
-    let of_pod = ListParams::default().fields(&format!("involvedObject.name={pod}"));
+    let params = ListParams::default().fields(&format!("involvedObject.name={pod}"));
     eventually(&format!("{pod} to have an event {reason} with {text:?}"), || async {
-        let all = events.list(&of_pod).await?.items;
+        let all = events.list(&params).await?.items;
         let messages = all.iter().filter(|event| event.reason.as_deref() == Some(reason));
         let found = messages.filter_map(|event| event.message.clone()).find(|m| m.contains(text));
         let reasons: Vec<_> = all.iter().map(|event| (&event.reason, &event.message)).collect();
@@ -169,12 +169,12 @@ async fn a_private_registry_is_pulled_from_with_the_pods_secret() -> Result<()> 
     waits_for(&cluster, "nobody", "ImagePullBackOff").await?;
 
     let auth = STANDARD.encode(format!("{}:{}", USER.0, USER.1));
-    give_login(&cluster, &registry, json!({"auth": auth})).await?;
+    create_pull_secret(&cluster, &registry, json!({"auth": auth})).await?;
     // By the pod, and by its ServiceAccount.
     cluster.apply(&pod("own", &image, "imagePullSecrets: [{name: login}]")).await?;
     let pulled = event(&cluster, "own", "Pulled", "Successfully pulled image").await?;
     ensure!(pulled.contains("Image size: ") && !pulled.contains("size: 0 "), "{pulled}");
-    says(&cluster, "own", "from-own").await?;
+    wait_for_log(&cluster, "own", "from-own").await?;
     // What one pod's secret brought here is for those who have one too.
     cluster.apply(&pod("friend", &image, "imagePullSecrets: [{name: login}]")).await?;
     event(&cluster, "friend", "Pulled", "already present on machine and can be accessed").await?;
@@ -188,9 +188,9 @@ async fn a_private_registry_is_pulled_from_with_the_pods_secret() -> Result<()> 
     let latest = registry.image("team/tool:latest");
     outside.push_module(CLI.into(), &latest, &registry.login(), &progress).await?;
     cluster.apply(&pod("account", &latest, "serviceAccountName: puller")).await?;
-    says(&cluster, "account", "from-account").await?;
+    wait_for_log(&cluster, "account", "from-account").await?;
 
-    says(&cluster, "early", "from-early").await?;
+    wait_for_log(&cluster, "early", "from-early").await?;
 
     let never =
         pod("never", &registry.image("team/other:v1"), "").replace("args:", "imagePullPolicy: Never, args:");
@@ -237,10 +237,10 @@ async fn ordinary_images_run_with_their_files_and_linux_images_are_refused_by_na
     outside.push(&wasm, &wasm, &registry.login(), &Progress::default()).await?;
 
     let cluster = Cluster::start().await?;
-    give_login(&cluster, &registry, json!({"username": USER.0, "password": USER.1})).await?;
+    create_pull_secret(&cluster, &registry, json!({"username": USER.0, "password": USER.1})).await?;
     let secrets = "imagePullSecrets: [{name: login}]";
     cluster.apply(&pod("files", &wasm, secrets).replace("args: ['echo:from-files']", "env: []")).await?;
-    says(&cluster, "files", "hello from a layer").await?;
+    wait_for_log(&cluster, "files", "hello from a layer").await?;
 
     push_raw(&registry, "alpine", "3", &foreign).await?;
     cluster.apply(&pod("linux", &linux, secrets)).await?;
@@ -263,7 +263,7 @@ async fn an_image_is_a_volume() -> Result<()> {
     push_raw(&registry, "data", "v1", &archive).await?;
 
     let cluster = Cluster::start().await?;
-    give_login(&cluster, &registry, json!({"username": USER.0, "password": USER.1})).await?;
+    create_pull_secret(&cluster, &registry, json!({"username": USER.0, "password": USER.1})).await?;
     let pod = |name: &str, image: &str, mount: &str, steps: &[&str]| {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
             "restartPolicy": "Never", "imagePullSecrets": [{"name": "login"}],
@@ -273,13 +273,13 @@ async fn an_image_is_a_volume() -> Result<()> {
         .to_string()
     };
     cluster.apply(&pod("reads", &data, "", &["cat:/data/model/weights", "ls:/data/model"])).await?;
-    says(&cluster, "reads", "1 2 3\n").await?;
+    wait_for_log(&cluster, "reads", "1 2 3\n").await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     let log = pods.logs("reads", &LogParams::default()).await?;
     ensure!(log.contains("weights") && !log.contains("old"), "{log}");
     cluster.apply(&pod("part", &data, "model", &["cat:/data/weights", "write:/data/weights=4"])).await?;
-    says(&cluster, "part", "1 2 3\n").await?;
-    says(&cluster, "part", "Read-only").await?;
+    wait_for_log(&cluster, "part", "1 2 3\n").await?;
+    wait_for_log(&cluster, "part", "Read-only").await?;
     cluster.apply(&pod("absent", &registry.image("nobody:v1"), "", &[])).await?;
     event(&cluster, "absent", "Failed", "nobody:v1").await?;
     cluster.stop().await;
@@ -353,7 +353,7 @@ async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Re
     let pulls = (0..5).map(|_| puller.start(&image, &registry.login()));
     let pulls: Vec<_> = pulls.collect();
     let progress = pulls[0].progress.clone();
-    for pulled in join_all(pulls.into_iter().map(coracle_images::Pull::done)).await {
+    for pulled in join_all(pulls.into_iter().map(coracle_images::Pull::wait)).await {
         ensure!(
             store
                 .module(&pulled.map_err(|error| error.with_causes()).map_err(anyhow::Error::msg)?.id)
@@ -369,10 +369,10 @@ async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Re
     ensure!(done == total && total > 3_000_000, "{done} of {total}");
 
     let wrong = Credentials::basic(USER.0, "wrong");
-    let refused = refusal(Puller::from(Store::open(None)?).pull(&image, &wrong).await)?;
+    let refused = expect_error(Puller::from(Store::open(None)?).pull(&image, &wrong).await)?;
     ensure!(matches!(&*refused, PullError::Registry(RegistryError::Unauthorized { .. })), "{refused}");
     let absent = Puller::from(Store::open(None)?).pull(&registry.image("none:v1"), &registry.login()).await;
-    let absent = refusal(absent)?;
+    let absent = expect_error(absent)?;
     ensure!(matches!(&*absent, PullError::Registry(RegistryError::NotFound { .. })), "{absent}");
 
     // The registry's disk lies.
@@ -381,7 +381,7 @@ async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Re
     let mut changed = std::fs::read(&blob)?;
     *changed.last_mut().context("it is not empty")? ^= 1;
     std::fs::write(&blob, changed)?;
-    let corrupt = refusal(Puller::from(Store::open(None)?).pull(&image, &registry.login()).await)?;
+    let corrupt = expect_error(Puller::from(Store::open(None)?).pull(&image, &registry.login()).await)?;
     ensure!(matches!(&*corrupt, PullError::Corrupt { .. }), "{corrupt}");
     Ok(())
 }
@@ -389,13 +389,13 @@ async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_clusters_own_registry_takes_what_a_user_pushes_and_every_node_runs_it() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
-    let (own, credentials) = coracle::images::of_kubeconfig(&cluster.kubeconfig())?;
+    let (own, credentials) = coracle::images::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let puller = puller_of(&own)?;
     let image = "coracle.local/team/app:v1";
     puller.push_module(CLI.into(), image, &credentials, &Progress::default()).await?;
     for node in ["node-1", "node-2"] {
         cluster.apply(&pod(node, image, &format!("nodeName: {node}"))).await?;
-        says(&cluster, node, &format!("from-{node}")).await?;
+        wait_for_log(&cluster, node, &format!("from-{node}")).await?;
     }
 
     // A ServiceAccount has no images until a role gives it some.
@@ -427,9 +427,9 @@ rules: [{apiGroups: [registry.coracle.dev], resources: [repositories], verbs: [g
     let tls = coracle_pki::tls::client(None, &ca_pem)?;
     let as_account = || puller_of(&ClusterRegistry { url: own.url.clone(), tls: tls.clone() });
     let login = Credentials::basic("any", &token);
-    let denied = refusal(as_account()?.pull(image, &login).await)?;
+    let denied = expect_error(as_account()?.pull(image, &login).await)?;
     ensure!(denied.to_string().contains("cannot get resource \"repositories\""), "{denied}");
-    let anonymous = refusal(as_account()?.pull(image, &Credentials::default()).await)?;
+    let anonymous = expect_error(as_account()?.pull(image, &Credentials::default()).await)?;
     ensure!(anonymous.to_string().contains("authentication required"), "{anonymous}");
     cluster
         .apply(
@@ -460,7 +460,7 @@ subjects: [{kind: ServiceAccount, name: ci, namespace: team}]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_master_fetches_blobs_that_another_has() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
-    let (first, credentials) = coracle::images::of_kubeconfig(&cluster.kubeconfig())?;
+    let (first, credentials) = coracle::images::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let second = ClusterRegistry { url: cluster.url_of(1).to_owned(), tls: first.tls.clone() };
     let image = "coracle.local/app:v1";
     puller_of(&first)?.push_module(CLI.into(), image, &credentials, &Progress::default()).await?;
@@ -507,7 +507,7 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
     ensure!(pull().await? == ["docker.io/library/tool:v1"]);
 
     std::fs::write(&policy, r#"{"default":[{"type":"reject"}]}"#)?;
-    ensure!(refusal(pull().await)?.to_string().contains("rejects"));
+    ensure!(expect_error(pull().await)?.to_string().contains("rejects"));
     let random = ring::rand::SystemRandom::new();
     let generated = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &random).and_then(|key| {
         Ok(EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, key.as_ref(), &random)?)
@@ -525,7 +525,7 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
         }]}},
     });
     std::fs::write(&policy, signed.to_string())?;
-    ensure!(refusal(pull().await)?.to_string().contains("no signature"));
+    ensure!(expect_error(pull().await)?.to_string().contains("no signature"));
 
     // As `cosign sign --key` leaves it beside the image.
     let payload = json!({"critical": {
@@ -549,8 +549,8 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn images_go_when_nobody_uses_them_and_the_disk_is_full() -> Result<()> {
-    let cluster = Cluster::start().without_room_for_images().await?;
-    let (own, credentials) = coracle::images::of_kubeconfig(&cluster.kubeconfig())?;
+    let cluster = Cluster::start().aggressive_image_gc().await?;
+    let (own, credentials) = coracle::images::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let puller = puller_of(&own)?;
     for name in ["used", "idle"] {
         let image = format!("coracle.local/{name}:v1");

@@ -5,7 +5,7 @@ use coracle_testkit::eventually;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::fake_nodes::{has, pod_has};
+use crate::fake_nodes::{wait_for_fields, wait_for_pod_fields};
 
 const CONTENT: &str = "apiVersion: v1
 kind: Service
@@ -23,7 +23,7 @@ spec: {containers: [{name: c, image: any}]}
 ";
 
 async fn names(cluster: &Cluster, path: &str) -> Result<Vec<Value>> {
-    let list = has(cluster, path, &[]).await?;
+    let list = wait_for_fields(cluster, path, &[]).await?;
     Ok(list["items"].as_array().into_iter().flatten().map(|item| item["metadata"]["name"].clone()).collect())
 }
 
@@ -44,11 +44,11 @@ spec:
 {apiVersion: v1, kind: Secret, metadata: {name: kept, namespace: default-2}}
 ";
     cluster.apply(around).await?;
-    has(&cluster, "/api/v1/namespaces/default/configmaps/kube-root-ca.crt", &[]).await?;
+    wait_for_fields(&cluster, "/api/v1/namespaces/default/configmaps/kube-root-ca.crt", &[]).await?;
     // The second round needs the Service's address and port again.
     for _ in 0..2 {
         eventually("the content to be taken", || cluster.apply(CONTENT)).await?;
-        pod_has(&cluster, "stubborn", &[("/status/phase", json!("Running"))]).await?;
+        wait_for_pod_fields(&cluster, "stubborn", &[("/status/phase", json!("Running"))]).await?;
         cluster.controls().reset_namespace("default").await?;
         for (path, left) in [
             ("/api/v1/namespaces/default/services", &["kubernetes"][..]),

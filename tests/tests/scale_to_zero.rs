@@ -47,7 +47,7 @@ async fn activation(cluster: &Cluster) -> Result<Option<Activation>> {
 }
 
 /// Asks at the node port. Before the node knows that the Service scales to zero a connection is refused, and no load.
-async fn ask(cluster: &Cluster) -> Result<String> {
+async fn fetch(cluster: &Cluster) -> Result<String> {
     let port = cluster.node_port("default", "web").await?;
     eventually("an answer", || async { Ok(cluster.http_get(cluster.node_ip(0), port, "/").await?.1) }).await
 }
@@ -80,7 +80,7 @@ async fn has_pods(cluster: &Cluster, count: usize) -> Result<()> {
 async fn connections_from_outside_and_from_pods_wake_a_deployment_and_probes_do_not_keep_it() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
     cluster.apply(&web("Deployment", "")).await?;
-    ensure!(ask(&cluster).await?.contains("web-"));
+    ensure!(fetch(&cluster).await?.contains("web-"));
     has_pods(&cluster, 0).await?;
     cluster.event("web", "ScaledToZero").await?;
 

@@ -46,12 +46,13 @@ async fn an_unschedulable_pod_says_why_and_goes_when_it_can() -> Result<()> {
     cluster.apply(&pod("picky", "nodeSelector: {disk: fast}")).await?;
     let events: Api<Event> = Api::default_namespaced(cluster.client());
     // At first the node may still bear the taint of its start.
-    let why = "0/1 nodes are available: 1 node(s) didn't match Pod's node affinity/selector";
+    let reason = "0/1 nodes are available: 1 node(s) didn't match Pod's node affinity/selector";
     eventually("a FailedScheduling event with the reason", || async {
         let all = events.list(&ListParams::default()).await?;
         let mut failed = all.items.iter().filter(|event| event.reason.as_deref() == Some("FailedScheduling"));
-        let tells = |event: &Event| event.message.as_ref().is_some_and(|message| message.starts_with(why));
-        ensure!(failed.any(tells), "{:?}", all.items);
+        let has_reason =
+            |event: &Event| event.message.as_ref().is_some_and(|message| message.starts_with(reason));
+        ensure!(failed.any(has_reason), "{:?}", all.items);
         Ok(())
     })
     .await?;

@@ -88,13 +88,13 @@ async fn files_are_for_their_owner_only() -> Result<()> {
 
 /// What a webhook knows: whose token `sesame` is, and that she may list ConfigMaps and act as bob. It
 /// answers only to who shows a token of its own.
-fn oracle(asked: &Parts, review: &Value) -> Value {
-    let shown = asked.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    if shown != Some("Bearer of-the-server") {
+fn auth_webhook(request: &Parts, review: &Value) -> Value {
+    let presented = request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    if presented != Some("Bearer of-the-server") {
         return json!({});
     }
     let spec = &review["spec"];
-    let status = match asked.uri.path() {
+    let status = match request.uri.path() {
         "/who" if spec["token"] == "sesame" => json!({"authenticated": true,
             "user": {"username": "ann", "uid": "7", "groups": ["weavers"], "extra": {"loom": ["a"]}}}),
         "/may" => {
@@ -117,7 +117,7 @@ async fn webhooks_say_who_somebody_is_and_what_they_may() -> Result<()> {
         sans: vec!["127.0.0.1".to_owned()],
         ..CertRequest::client("oracle", None)
     };
-    let port = serve(tls::server(&pki.issue(&certificate)?, None)?, oracle).await?;
+    let port = serve(tls::server(&pki.issue(&certificate)?, None)?, auth_webhook).await?;
     let dir = tempfile::tempdir()?;
     let kubeconfig = |path: &str| -> Result<PathBuf> {
         let ca = STANDARD.encode(pki.ca_pem());
@@ -153,8 +153,8 @@ async fn webhooks_say_who_somebody_is_and_what_they_may() -> Result<()> {
     }
     for (who, told) in [("bob", "User \\\"bob\\\" cannot list"), ("eve", "cannot impersonate")] {
         let (header, url) = (format!("Impersonate-User: {who}"), format!("{base}/configmaps"));
-        let asked = curl(&cluster, &["-H", "Authorization: Bearer sesame", "-H", &header, &url]).await?;
-        let Some((code, body)) = asked else { return Ok(()) };
+        let request = curl(&cluster, &["-H", "Authorization: Bearer sesame", "-H", &header, &url]).await?;
+        let Some((code, body)) = request else { return Ok(()) };
         ensure!(code == 403 && body.contains(told), "{who}: {code} {body}");
     }
     cluster.stop().await;

@@ -10,7 +10,7 @@ use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use serde_json::json;
 
 use crate::Error;
-use crate::transport::{Transport, successful};
+use crate::transport::{Transport, error_for_status};
 
 /// What the authority wants to see for one name.
 #[derive(Debug)]
@@ -40,10 +40,10 @@ impl Challenge {
     }
 
     /// Whether the server at `address` has the answer of HTTP-01.
-    pub async fn is_answered_at(&self, transport: &Transport, address: SocketAddr) -> bool {
+    pub async fn is_served_at(&self, transport: &Transport, address: SocketAddr) -> bool {
         let url = format!("http://{address}/.well-known/acme-challenge/{}", self.token);
-        let answer = transport.send(Request::get(url).header(HOST, &self.host), Vec::new()).await;
-        answer.is_ok_and(|answer| *answer.body() == self.key_authorization.as_str())
+        let response = transport.send(Request::get(url).header(HOST, &self.host), Vec::new()).await;
+        response.is_ok_and(|response| *response.body() == self.key_authorization.as_str())
     }
 
     /// Asks a webhook to `present` the TXT record of DNS-01, or to `cleanup`. The calls are those of lego's provider
@@ -59,9 +59,9 @@ impl Challenge {
     ) -> Result<(), Error> {
         let record = json!({ "fqdn": format!("_acme-challenge.{}.", self.host), "value": self.key_authorization.dns_value() });
         let request = Request::post(format!("{}/{action}", webhook.trim_end_matches('/')));
-        let answer = transport
+        let response = transport
             .send(request.header(CONTENT_TYPE, "application/json"), record.to_string().into())
             .await?;
-        successful(answer).map(drop)
+        error_for_status(response).map(drop)
     }
 }

@@ -48,7 +48,7 @@ pub enum Error {
 
 impl Error {
     /// A refusal by a problem document (RFC 7807).
-    pub(crate) fn refused(problem: &Problem, retry_after: Option<Duration>) -> Self {
+    pub(crate) fn from_problem(problem: &Problem, retry_after: Option<Duration>) -> Self {
         let short = |text: Option<&str>| text.unwrap_or_default().chars().take(DETAIL_CHARS_MAX).collect();
         let kind = short(problem.r#type.as_deref().and_then(|it| it.rsplit(':').next()));
         Self::Refused { kind, detail: short(problem.detail.as_deref()), retry_after }
@@ -58,7 +58,7 @@ impl Error {
 impl From<instant_acme::Error> for Error {
     fn from(error: instant_acme::Error) -> Self {
         match error {
-            instant_acme::Error::Api(problem) => Self::refused(&problem, None),
+            instant_acme::Error::Api(problem) => Self::from_problem(&problem, None),
             instant_acme::Error::Timeout(_) => Self::Timeout,
             // What our transport has answered the library with.
             instant_acme::Error::Other(other) => {

@@ -131,7 +131,7 @@ impl Order {
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             let challenges = &authorization.refresh().await?.challenges;
             if let Some(problem) = challenges.iter().find_map(|it| it.error.as_ref()) {
-                return Ok(Some(Error::refused(problem, None)));
+                return Ok(Some(Error::from_problem(problem, None)));
             }
         }
         Ok(None)

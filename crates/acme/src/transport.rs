@@ -34,7 +34,7 @@ impl Transport {
     /// # Errors
     /// When there are none at all.
     pub fn new(ca_pem: &str) -> Result<Self, Error> {
-        let mut tls = coracle_pki::tls::public_client_and(None, ca_pem)?;
+        let mut tls = coracle_pki::tls::public_client_with_ca(None, ca_pem)?;
         tls.alpn_protocols.clear();
         let connector =
             HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
@@ -53,8 +53,8 @@ impl Transport {
             let (head, body) = self.0.request(request).await?.into_parts();
             Ok(Response::from_parts(head, Limited::new(body, BODY_BYTES_MAX).collect().await?.to_bytes()))
         };
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
-        answer
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
+        response
             .unwrap_or_else(|elapsed| Err(elapsed.into()))
             .map_err(|source| Error::Unreachable { url, source })
     }
@@ -72,7 +72,7 @@ impl HttpClient for Transport {
             head.headers.remove(USER_AGENT);
             let mut request = Request::builder().method(head.method).uri(head.uri);
             request.headers_mut().into_iter().for_each(|headers| headers.clone_from(&head.headers));
-            let response = transport.send(request, body.to_bytes().into()).await.and_then(for_library);
+            let response = transport.send(request, body.to_bytes().into()).await.and_then(sanitize_response);
             Ok(response.map_err(|error| instant_acme::Error::Other(error.into()))?.map(Full::new).into())
         })
     }
@@ -80,17 +80,17 @@ impl HttpClient for Transport {
 
 /// The library would drop a refusal's `Retry-After`, and panics at one that no clock can show. A 400 is left to it:
 /// that may be a stale nonce, which it replaces.
-fn for_library(mut response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
-    if let Some(pause) = retry_after(&response) {
-        response.headers_mut().insert(RETRY_AFTER, pause.as_secs().into());
+fn sanitize_response(mut response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
+    if let Some(delay) = retry_after(&response) {
+        response.headers_mut().insert(RETRY_AFTER, delay.as_secs().into());
     } else {
         response.headers_mut().remove(RETRY_AFTER);
     }
-    if response.status() == StatusCode::BAD_REQUEST { Ok(response) } else { successful(response) }
+    if response.status() == StatusCode::BAD_REQUEST { Ok(response) } else { error_for_status(response) }
 }
 
 /// The answer, if its status is one of success.
-pub(crate) fn successful(response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
+pub(crate) fn error_for_status(response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
     if response.status().is_success() {
         return Ok(response);
     }
@@ -101,17 +101,17 @@ pub(crate) fn successful(response: Response<Bytes>) -> Result<Response<Bytes>, E
         subproblems: Vec::new(),
     });
     problem.r#type.get_or_insert_with(|| response.status().to_string());
-    Err(Error::refused(&problem, retry_after(&response)))
+    Err(Error::from_problem(&problem, retry_after(&response)))
 }
 
 /// `Retry-After`, which has seconds or a date.
 fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
     let text = response.headers().get(RETRY_AFTER).map(HeaderValue::to_str)?.ok()?;
-    let pause = text.trim().parse().ok().map(Duration::from_secs).or_else(|| {
+    let delay = text.trim().parse().ok().map(Duration::from_secs).or_else(|| {
         let date = DateTimeParser::new().parse_timestamp(text).ok()?;
         date.duration_since(Timestamp::now()).try_into().ok()
     });
-    pause.map(|pause| pause.min(RETRY_AFTER_MAX))
+    delay.map(|delay| delay.min(RETRY_AFTER_MAX))
 }
 
 #[cfg(test)]
@@ -129,7 +129,7 @@ mod tests {
         ] {
             let response =
                 Response::builder().status(429).header(RETRY_AFTER, header).body(body.into()).unwrap();
-            let error = for_library(response).unwrap_err();
+            let error = sanitize_response(response).unwrap_err();
             let error = Error::from(instant_acme::Error::Other(error.into()));
             assert_eq!(error.to_string(), message);
             let Error::Refused { retry_after, .. } = error else { panic!("{error}") };

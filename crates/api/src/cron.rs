@@ -133,8 +133,8 @@ impl Schedule {
         }
         // Looked for in ever longer stretches that end at `until`, so that a long silence costs
         // few steps.
-        let stretches = [1, 24, 24 * 32, 24 * 366].map(SignedDuration::from_hours);
-        let starts = stretches.into_iter().filter_map(|length| until.checked_sub(length).ok());
+        let windows = [1, 24, 24 * 32, 24 * 366].map(SignedDuration::from_hours);
+        let starts = windows.into_iter().filter_map(|length| until.checked_sub(length).ok());
         let mut found = starts
             .chain([after])
             .find_map(|start| self.next(start.max(after), zone).filter(|next| *next <= until))?;

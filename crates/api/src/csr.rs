@@ -27,8 +27,8 @@ pub struct RequestedIdentity {
 ///
 /// # Errors
 /// Why it is no request.
-pub fn requested(encoded: &str) -> Result<RequestedIdentity, String> {
-    let pem = envelope(encoded)?;
+pub fn parse_identity(encoded: &str) -> Result<RequestedIdentity, String> {
+    let pem = decode_pem(encoded)?;
     let (_, request) = X509CertificationRequest::from_der(&pem.contents).map_err(|e| e.to_string())?;
     let subject = &request.certification_request_info.subject;
     let text = |name: &AttributeTypeAndValue<'_>| name.as_str().map(str::to_owned).unwrap_or_default();
@@ -54,7 +54,7 @@ pub fn requested(encoded: &str) -> Result<RequestedIdentity, String> {
 ///
 /// # Errors
 /// Why it is none.
-pub fn envelope(encoded: &str) -> Result<Pem, String> {
+pub fn decode_pem(encoded: &str) -> Result<Pem, String> {
     let bytes = STANDARD.decode(encoded).map_err(|e| e.to_string())?;
     match parse_x509_pem(&bytes) {
         Ok((_, pem)) if pem.label == "CERTIFICATE REQUEST" => Ok(pem),

@@ -99,7 +99,7 @@ impl FieldError {
     }
 
     /// A rule is broken by more than the value of one field, so that none is shown.
-    pub fn broken(path: impl fmt::Display, detail: impl Into<String>) -> Self {
+    pub fn invalid_without_value(path: impl fmt::Display, detail: impl Into<String>) -> Self {
         Self::new(path, ErrorType::Invalid, None, detail)
     }
 
@@ -301,7 +301,7 @@ mod tests {
             (FieldError::invalid("a", "x\"y", "no"), "a: Invalid value: \"x\\\"y\": no"),
             (FieldError::invalid("a", -1, "no"), "a: Invalid value: -1: no"),
             (FieldError::invalid("a", serde_json::json!(["<"]), "no"), "a: Invalid value: [\"\\u003c\"]: no"),
-            (FieldError::broken("a", "no"), "a: Invalid value: no"),
+            (FieldError::invalid_without_value("a", "no"), "a: Invalid value: no"),
             (
                 FieldError::not_supported("a", "X", &["A", "B"]),
                 "a: Unsupported value: \"X\": supported values: \"A\", \"B\"",

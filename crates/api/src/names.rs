@@ -6,7 +6,7 @@
 mod addresses;
 
 pub use addresses::{
-    Cidr, canonical_cidr, canonical_ip, cidr, cidr_warnings, ip, ip_warning, ordinary_ip, parse_ip,
+    Cidr, canonical_cidr, canonical_ip, cidr, cidr_warnings, ip, ip_warning, non_special_ip, parse_ip,
 };
 
 /// The longest DNS label.
@@ -56,12 +56,12 @@ fn is_qualified_part(text: &str) -> bool {
     }
 }
 
-fn check(text: &str, max: usize, rule: &str, holds: bool) -> Vec<String> {
+fn check(text: &str, max: usize, rule: &str, is_valid: bool) -> Vec<String> {
     let mut out = Vec::new();
     if text.len() > max {
         out.push(too_long(max));
     }
-    if !holds {
+    if !is_valid {
         out.push(rule.to_owned());
     }
     out
@@ -79,18 +79,18 @@ pub fn dns1123_subdomain(text: &str) -> Vec<String> {
 
 /// An RFC 1035 label, which begins with a letter, such as the version of an API.
 pub fn dns1035_label(text: &str) -> Vec<String> {
-    let holds = is_label(text) && text.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
-    check(text, LABEL_BYTES_MAX, LABEL_1035_RULE, holds)
+    let is_valid = is_label(text) && text.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
+    check(text, LABEL_BYTES_MAX, LABEL_1035_RULE, is_valid)
 }
 
 /// A wildcard domain, `*.` and a subdomain.
 pub fn wildcard_dns1123_subdomain(text: &str) -> Vec<String> {
-    let holds = text.strip_prefix("*.").is_some_and(|rest| rest.split('.').all(is_label));
+    let is_valid = text.strip_prefix("*.").is_some_and(|rest| rest.split('.').all(is_label));
     check(
         text,
         SUBDOMAIN_BYTES_MAX,
         "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')",
-        holds,
+        is_valid,
     )
 }
 
@@ -167,15 +167,15 @@ pub fn in_range(value: i64, low: i64, high: i64) -> Vec<String> {
 
 /// The name of an environment variable.
 pub fn env_var_name(text: &str) -> Vec<String> {
-    let holds = !text.is_empty() && text.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=');
-    if holds { Vec::new() } else { vec![ENV_RULE.to_owned()] }
+    let is_valid = !text.is_empty() && text.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=');
+    if is_valid { Vec::new() } else { vec![ENV_RULE.to_owned()] }
 }
 
 /// A key of a ConfigMap or Secret.
 pub fn config_map_key(text: &str) -> Vec<String> {
-    let holds = !text.is_empty()
+    let is_valid = !text.is_empty()
         && text.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_' | b'.'));
-    let mut out = check(text, SUBDOMAIN_BYTES_MAX, CONFIG_KEY_RULE, holds);
+    let mut out = check(text, SUBDOMAIN_BYTES_MAX, CONFIG_KEY_RULE, is_valid);
     match text {
         "." => out.push("must not be '.'".to_owned()),
         ".." => out.push("must not be '..'".to_owned()),
@@ -203,8 +203,8 @@ pub fn path_segment(text: &str) -> Vec<String> {
 
 /// The name of an HTTP header.
 pub fn http_header_name(text: &str) -> Vec<String> {
-    let holds = !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    if holds { Vec::new() } else { vec![HEADER_RULE.to_owned()] }
+    let is_valid = !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    if is_valid { Vec::new() } else { vec![HEADER_RULE.to_owned()] }
 }
 
 /// A search domain of a resolver: a subdomain that may have underscores, or the root.
@@ -233,9 +233,9 @@ pub fn is_sysctl(text: &str) -> bool {
 
 /// A percentage such as `25%`.
 pub fn percent(text: &str) -> Vec<String> {
-    let holds =
+    let is_valid =
         text.strip_suffix('%').is_some_and(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()));
-    if holds {
+    if is_valid {
         Vec::new()
     } else {
         vec!["a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')".to_owned()]
@@ -268,7 +268,7 @@ mod tests {
         }
         assert!(config_map_key(".a").is_empty() && path_segment("system:a").is_empty());
         for text in ["10.9.8.7", "2001:db8::1", "239.1.1.1"] {
-            assert!(ordinary_ip(text).is_empty(), "{text}");
+            assert!(non_special_ip(text).is_empty(), "{text}");
         }
         for text in ["X-Header", "a"] {
             assert!(http_header_name(text).is_empty(), "{text}");
@@ -304,7 +304,7 @@ mod tests {
             assert!(!config_map_key(text).is_empty(), "{text}");
         }
         for text in ["x", "127.0.0.1", "::1", "169.254.0.9", "fe80::1", "0.0.0.0", "224.0.0.5", "ff02::1"] {
-            assert_eq!(ordinary_ip(text).len(), 1, "{text}");
+            assert_eq!(non_special_ip(text).len(), 1, "{text}");
         }
         for text in ["", "a b", "a_b"] {
             assert!(!http_header_name(text).is_empty(), "{text}");

@@ -119,7 +119,7 @@ pub fn message(definition: &str) -> Option<&'static Message> {
 
 /// The message of the objects of a kind. Lists, `Status` and the documents of discovery are
 /// kinds too.
-pub fn of_kind(api_version: &str, kind: &str) -> Option<&'static Message> {
+pub fn for_kind(api_version: &str, kind: &str) -> Option<&'static Message> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let found = || message(&resource::Resource::definition(group, version, kind));
     match group {

@@ -19,7 +19,7 @@ const DIGITS_MAX: usize = 33;
 /// The same before a binary suffix: 20 digits shifted by 2^60 fit an `i128`.
 const BINARY_DIGITS_MAX: usize = 20;
 /// The most digits with which a decimal quantity stays as it was written.
-const TIDY_DIGITS_MAX: usize = 18;
+const VERBATIM_DIGITS_MAX: usize = 18;
 /// The largest decimal exponent that is looked at; larger ones are refused.
 const EXPONENT_MAX: i32 = 999;
 const NANO: i128 = 1_000_000_000;
@@ -91,7 +91,7 @@ impl Quantity {
     /// such as the canonical form could have, otherwise that form.
     pub fn stored_text(value: &Value) -> Result<String, ParseError> {
         let quantity = Self::from_value(value)?;
-        Ok(match value.as_str().map(str::trim).filter(|text| is_tidy(text)) {
+        Ok(match value.as_str().map(str::trim).filter(|text| has_canonical_digits(text)) {
             Some(text) => text.to_owned(),
             None => quantity.to_string(),
         })
@@ -134,7 +134,7 @@ impl Quantity {
 
     /// The same in whole thousandths; what is finer rounds up.
     #[must_use]
-    pub fn in_thousandths(self) -> Self {
+    pub fn round_up_to_milli(self) -> Self {
         Self { nano: div_away(self.nano, 1_000_000) * 1_000_000, ..self }
     }
 
@@ -225,14 +225,14 @@ fn scale(suffix: &str) -> Result<Scale, ParseError> {
 
 /// Whether a decimal quantity is whole in a unit that there is, and not in the next larger one, as
 /// `1500m` and `1.500` are.
-fn is_tidy(text: &str) -> bool {
+fn has_canonical_digits(text: &str) -> bool {
     let (whole, fraction, suffix) = parts(text);
     let Ok(Scale::Decimal(power, _)) = scale(suffix) else { return false };
     let whole = whole.trim_start_matches('0');
     let exponent = power - fraction.len() as i32;
     let zeros = whole.bytes().chain(fraction.bytes()).rev().take_while(|b| *b == b'0').count();
     !whole.is_empty()
-        && whole.len() + fraction.len() <= TIDY_DIGITS_MAX
+        && whole.len() + fraction.len() <= VERBATIM_DIGITS_MAX
         && exponent >= -9
         && exponent % 3 == 0
         && zeros < 3
@@ -460,7 +460,7 @@ mod tests {
     fn arithmetic_and_units() {
         let a: Quantity = "1.0005".parse().unwrap();
         assert_eq!((a.milli(), a.units()), (1001, 2));
-        assert_eq!(a.in_thousandths().to_string(), "1001m");
+        assert_eq!(a.round_up_to_milli().to_string(), "1001m");
         let b: Quantity = "1Gi".parse().unwrap();
         assert_eq!(b.units(), 1 << 30);
         assert!(b > a);

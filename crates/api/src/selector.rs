@@ -339,17 +339,17 @@ impl<'a> Parser<'a> {
     }
 
     fn requirement(&mut self) -> Result<Requirement, String> {
-        let refuse = |why: String| format!("unable to parse requirement: {why}");
+        let parse_error = |message: String| format!("unable to parse requirement: {message}");
         let negated = self.peek() == Token::Not;
         if negated {
             self.at += 1;
         }
         let key = match self.next() {
             Token::Word(word) => word.to_owned(),
-            other => return Err(refuse(format!("found '{}', expected: identifier", other.text()))),
+            other => return Err(parse_error(format!("found '{}', expected: identifier", other.text()))),
         };
-        if let Some(why) = names::qualified_name(&key).into_iter().next() {
-            return Err(refuse(FieldError::invalid("", key, why).to_string()));
+        if let Some(message) = names::qualified_name(&key).into_iter().next() {
+            return Err(parse_error(FieldError::invalid("", key, message).to_string()));
         }
         let is_bare = matches!(self.peek(), Token::End | Token::Comma);
         if negated || is_bare {
@@ -357,18 +357,20 @@ impl<'a> Parser<'a> {
             return Ok(Requirement { key, operator, values: Vec::new() });
         }
         let (operator, values) = match self.next() {
-            Token::Equals | Token::DoubleEquals => (Operator::Equals, vec![self.value().map_err(refuse)?]),
-            Token::NotEquals => (Operator::NotEquals, vec![self.value().map_err(refuse)?]),
-            Token::Greater => (Operator::GreaterThan, vec![self.value().map_err(refuse)?]),
-            Token::Less => (Operator::LessThan, vec![self.value().map_err(refuse)?]),
-            Token::Word("in") => (Operator::In, self.values().map_err(refuse)?),
-            Token::Word("notin") => (Operator::NotIn, self.values().map_err(refuse)?),
+            Token::Equals | Token::DoubleEquals => {
+                (Operator::Equals, vec![self.value().map_err(parse_error)?])
+            }
+            Token::NotEquals => (Operator::NotEquals, vec![self.value().map_err(parse_error)?]),
+            Token::Greater => (Operator::GreaterThan, vec![self.value().map_err(parse_error)?]),
+            Token::Less => (Operator::LessThan, vec![self.value().map_err(parse_error)?]),
+            Token::Word("in") => (Operator::In, self.values().map_err(parse_error)?),
+            Token::Word("notin") => (Operator::NotIn, self.values().map_err(parse_error)?),
             other => {
                 let expected = "expected: in, notin, =, ==, !=, gt, lt";
-                return Err(refuse(format!("found '{}', {expected}", other.text())));
+                return Err(parse_error(format!("found '{}', {expected}", other.text())));
             }
         };
-        check_values(&key, operator, &values).map_err(refuse)?;
+        check_values(&key, operator, &values).map_err(parse_error)?;
         Ok(Requirement { key, operator, values })
     }
 
@@ -416,11 +418,11 @@ fn check_values(key: &str, operator: Operator, values: &[String]) -> Result<(), 
     for (i, value) in values.iter().enumerate() {
         let path = format!("values[{i}][{key}]");
         if matches!(operator, Operator::GreaterThan | Operator::LessThan) && value.parse::<i64>().is_err() {
-            let why = "for 'Gt', 'Lt' operators, the value must be an integer";
-            return Err(FieldError::invalid(path, value.as_str(), why).to_string());
+            let message = "for 'Gt', 'Lt' operators, the value must be an integer";
+            return Err(FieldError::invalid(path, value.as_str(), message).to_string());
         }
-        if let Some(why) = names::label_value(value).into_iter().next() {
-            return Err(FieldError::invalid(path, value.as_str(), why).to_string());
+        if let Some(message) = names::label_value(value).into_iter().next() {
+            return Err(FieldError::invalid(path, value.as_str(), message).to_string());
         }
     }
     Ok(())
@@ -466,8 +468,8 @@ impl FieldSelector {
     }
 
     /// Refuses terms on fields other than `known`. The error is the message of a 400.
-    pub fn check(&self, known: &[&str]) -> Result<(), String> {
-        match self.terms.iter().find(|t| !known.contains(&t.field.as_str())) {
+    pub fn check(&self, supported: &[&str]) -> Result<(), String> {
+        match self.terms.iter().find(|t| !supported.contains(&t.field.as_str())) {
             None => Ok(()),
             Some(term) => Err(format!("field label not supported: {}", term.field)),
         }

@@ -10,7 +10,7 @@ use crate::field::FieldError;
 
 /// Bytes of errors that an answer tells: more than mistakes come to, and little enough for many such answers
 /// at once. The errors beyond are only counted.
-const TOLD_BYTES_MAX: usize = 4 << 20;
+const ERRORS_BYTES_MAX: usize = 4 << 20;
 
 /// A `metav1.Status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
@@ -111,7 +111,7 @@ impl Status {
         Self { status: "Success".to_owned(), details: details.map(Box::new), ..Self::failure(0, "", "") }
     }
 
-    fn about(mut self, group: &str, kind: &str, name: &str) -> Self {
+    fn with_object(mut self, group: &str, kind: &str, name: &str) -> Self {
         let details = self.details.get_or_insert_default();
         details.group = group.to_owned();
         details.kind = kind.to_owned();
@@ -144,7 +144,7 @@ impl Status {
     /// 404: there is no such object.
     pub fn not_found(group: &str, plural: &str, name: &str) -> Self {
         let message = format!("{} {name:?} not found", qualified(group, plural));
-        Self::failure(404, "NotFound", message).about(group, plural, name)
+        Self::failure(404, "NotFound", message).with_object(group, plural, name)
     }
 
     /// 404: the path leads nowhere.
@@ -157,43 +157,43 @@ impl Status {
     /// 409: an object of that name is there already.
     pub fn already_exists(group: &str, plural: &str, name: &str) -> Self {
         let message = format!("{} {name:?} already exists", qualified(group, plural));
-        Self::failure(409, "AlreadyExists", message).about(group, plural, name)
+        Self::failure(409, "AlreadyExists", message).with_object(group, plural, name)
     }
 
     /// 409: the write does not fit what is stored.
-    pub fn conflict(group: &str, plural: &str, name: &str, why: impl std::fmt::Display) -> Self {
+    pub fn conflict(group: &str, plural: &str, name: &str, detail: impl std::fmt::Display) -> Self {
         let message =
-            format!("Operation cannot be fulfilled on {} {name:?}: {why}", qualified(group, plural));
-        Self::failure(409, "Conflict", message).about(group, plural, name)
+            format!("Operation cannot be fulfilled on {} {name:?}: {detail}", qualified(group, plural));
+        Self::failure(409, "Conflict", message).with_object(group, plural, name)
     }
 
     /// 409: the object's resourceVersion is not the stored one.
     pub fn modified(group: &str, plural: &str, name: &str) -> Self {
-        let why =
+        let detail =
             "the object has been modified; please apply your changes to the latest version and try again";
-        Self::conflict(group, plural, name, why)
+        Self::conflict(group, plural, name, detail)
     }
 
     /// 422: the object breaks rules; all of them are told, as far as an answer has room for them.
     pub fn invalid(group: &str, kind: &str, name: &str, mut errors: Vec<FieldError>) -> Self {
         let (mut texts, mut bytes) = (Vec::new(), 0);
         for text in errors.iter().map(ToString::to_string) {
-            if bytes > TOLD_BYTES_MAX {
+            if bytes > ERRORS_BYTES_MAX {
                 break;
             }
             bytes += text.len();
             texts.push(text);
         }
-        let untold = errors.len() - texts.len();
+        let omitted = errors.len() - texts.len();
         errors.truncate(texts.len());
-        if untold > 0 {
-            texts.push(format!("and {untold} more"));
+        if omitted > 0 {
+            texts.push(format!("and {omitted} more"));
         }
-        let mut told = HashSet::new();
-        let once: Vec<&str> = texts.iter().map(String::as_str).filter(|text| told.insert(*text)).collect();
-        let all = if let [one] = once[..] { one.to_owned() } else { format!("[{}]", once.join(", ")) };
+        let mut seen = HashSet::new();
+        let unique: Vec<&str> = texts.iter().map(String::as_str).filter(|text| seen.insert(*text)).collect();
+        let all = if let [one] = unique[..] { one.to_owned() } else { format!("[{}]", unique.join(", ")) };
         let message = format!("{} {name:?} is invalid: {all}", qualified(group, kind));
-        let mut status = Self::failure(422, "Invalid", message).about(group, kind, name);
+        let mut status = Self::failure(422, "Invalid", message).with_object(group, kind, name);
         for error in errors {
             status = status.with_cause(error.kind.reason(), error.body(), error.path);
         }
@@ -206,14 +206,14 @@ impl Status {
     }
 
     /// 403: the caller may not do this, or nobody may do it here.
-    pub fn forbidden(group: &str, plural: &str, name: &str, why: impl std::fmt::Display) -> Self {
+    pub fn forbidden(group: &str, plural: &str, name: &str, detail: impl std::fmt::Display) -> Self {
         let resource = qualified(group, plural);
         let message = match (plural.is_empty(), name.is_empty()) {
-            (true, _) => format!("forbidden: {why}"),
-            (false, true) => format!("{resource} is forbidden: {why}"),
-            (false, false) => format!("{resource} {name:?} is forbidden: {why}"),
+            (true, _) => format!("forbidden: {detail}"),
+            (false, true) => format!("{resource} is forbidden: {detail}"),
+            (false, false) => format!("{resource} {name:?} is forbidden: {detail}"),
         };
-        Self::failure(403, "Forbidden", message).about(group, plural, name)
+        Self::failure(403, "Forbidden", message).with_object(group, plural, name)
     }
 
     /// 401: the caller's credentials prove nothing.
@@ -225,7 +225,7 @@ impl Status {
     pub fn method_not_allowed(group: &str, plural: &str, action: &str) -> Self {
         let message =
             format!("{action} is not supported on resources of kind {:?}", qualified(group, plural));
-        Self::failure(405, "MethodNotAllowed", message).about(group, plural, "")
+        Self::failure(405, "MethodNotAllowed", message).with_object(group, plural, "")
     }
 
     /// 405 for a path whose method means nothing.
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn what_an_answer_has_no_room_for_is_counted() {
-        let long = "x".repeat(TOLD_BYTES_MAX / 2);
+        let long = "x".repeat(ERRORS_BYTES_MAX / 2);
         let errors = (0..9).map(|i| FieldError::invalid(format!("spec[{i}]"), long.as_str(), "no")).collect();
         let status = Status::invalid("apps", "Deployment", "d", errors);
         assert!(status.message.ends_with(", and 7 more]"));

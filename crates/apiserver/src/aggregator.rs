@@ -34,11 +34,11 @@ const PORT_DEFAULT: u64 = 443;
 /// How long an extension server may take to say what it has (kube-aggregator's figure).
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often servers are asked that were available.
-const CHECK_EVERY: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How often they are asked while one is not.
-const RETRY_EVERY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes that come together are one reason to look.
-const SETTLE: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// A group version that another server serves.
 #[derive(Debug, Clone, PartialEq)]
@@ -73,17 +73,18 @@ impl Extensions {
 pub(crate) struct Aggregation(Arc<ArcSwap<Extensions>>);
 
 impl Aggregation {
-    pub(crate) fn known(&self) -> Arc<Extensions> {
+    pub(crate) fn current(&self) -> Arc<Extensions> {
         self.0.load_full()
     }
 
     /// Looks after the APIServices of `registry` until `stop`. Returns when discovery tells of all of them: of
     /// what is missing there, clients such as the garbage collector think that it does not exist.
-    pub(crate) async fn follow(&self, registry: &Registry, stop: &CancellationToken) {
-        match elsewhere(registry).await {
-            Ok((services, has_usage)) => {
-                let unasked = services.iter().map(|service| unasked(service, &Extensions::default()));
-                let all = unasked.chain(has_usage.then(usage_of_kubelets)).collect();
+    pub(crate) async fn start(&self, registry: &Registry, stop: &CancellationToken) {
+        match remote_services(registry).await {
+            Ok((services, has_metrics)) => {
+                let unchecked =
+                    services.iter().map(|service| unchecked_extension(service, &Extensions::default()));
+                let all = unchecked.chain(has_metrics.then(metrics_extension)).collect();
                 self.0.store(Arc::new(Extensions { generation: 1, all }));
             }
             Err(status) => tracing::warn!(%status, "APIServices cannot be read"),
@@ -92,46 +93,47 @@ impl Aggregation {
         tokio::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = this.look_after(&registry) => {}
-                () = local::keep(&registry) => {}
+                () = this.run(&registry) => {}
+                () = local::run(&registry) => {}
             }
         });
     }
 
-    async fn look_after(&self, registry: &Registry) {
+    async fn run(&self, registry: &Registry) {
         loop {
             match loopback::watch(registry, ResourcePath::v1(GROUP, PLURAL)).await {
                 Ok(mut changes) => loop {
-                    let pause = if self.review(registry).await { CHECK_EVERY } else { RETRY_EVERY };
+                    let interval = if self.sync(registry).await { CHECK_INTERVAL } else { RETRY_INTERVAL };
                     // A change and the passing of time are the same: a reason to look again.
-                    match tokio::time::timeout(pause, changes.next()).await {
+                    match tokio::time::timeout(interval, changes.next()).await {
                         Ok(None) => break,
-                        Ok(Some(_)) => tokio::time::sleep(SETTLE).await,
+                        Ok(Some(_)) => tokio::time::sleep(DEBOUNCE).await,
                         Err(_) => {}
                     }
                     while let Some(Some(_)) = changes.next().now_or_never() {}
                 },
                 Err(status) => tracing::warn!(%status, "APIServices cannot be watched"),
             }
-            tokio::time::sleep(RETRY_EVERY).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Asks every server, and publishes what they say. False when one is not available.
-    async fn review(&self, registry: &Registry) -> bool {
-        let (services, has_usage) = match elsewhere(registry).await {
+    async fn sync(&self, registry: &Registry) -> bool {
+        let (services, has_metrics) = match remote_services(registry).await {
             Ok(services) => services,
             Err(status) => {
                 tracing::warn!(%status, "APIServices cannot be read");
                 return false;
             }
         };
-        let before = self.known();
-        let mut all = join_all(services.iter().map(|service| examine(registry, service, &before))).await;
+        let previous = self.current();
+        let mut all =
+            join_all(services.iter().map(|service| check_availability(registry, service, &previous))).await;
         let are_available = all.iter().all(|one| one.is_available);
-        all.extend(has_usage.then(usage_of_kubelets));
-        if all != before.all {
-            self.0.store(Arc::new(Extensions { generation: before.generation + 1, all }));
+        all.extend(has_metrics.then(metrics_extension));
+        if all != previous.all {
+            self.0.store(Arc::new(Extensions { generation: previous.generation + 1, all }));
         }
         are_available
     }
@@ -139,53 +141,56 @@ impl Aggregation {
 
 /// The APIServices that other servers answer for, the most important first, and whether there is one of the usage
 /// that this server gathers.
-async fn elsewhere(registry: &Registry) -> Result<(Vec<Value>, bool), Status> {
-    let stored = registry.lister().everything(GROUP, PLURAL).await?;
+async fn remote_services(registry: &Registry) -> Result<(Vec<Value>, bool), Status> {
+    let stored = registry.lister().list(GROUP, PLURAL).await?;
     let mut services: Vec<Value> = stored.iter().filter_map(|object| object.value()).collect();
-    let is_elsewhere = |service: &Value| service.pointer("/spec/service").is_some_and(Value::is_object);
-    let has_usage = services.iter().any(|one| meta::name(one) == usage::API_SERVICE && !is_elsewhere(one));
-    services.retain(is_elsewhere);
+    let is_remote = |service: &Value| service.pointer("/spec/service").is_some_and(Value::is_object);
+    let has_metrics = services.iter().any(|one| meta::name(one) == usage::API_SERVICE && !is_remote(one));
+    services.retain(is_remote);
     services.sort_by_key(|service| {
         let of = |key: &str| service.pointer(key).and_then(Value::as_i64).unwrap_or_default();
         std::cmp::Reverse((of("/spec/groupPriorityMinimum"), of("/spec/versionPriority")))
     });
-    Ok((services, has_usage))
+    Ok((services, has_metrics))
 }
 
 /// What is known of a group version before its server was asked.
-fn unasked(service: &Value, before: &Extensions) -> Extension {
+fn unchecked_extension(service: &Value, previous: &Extensions) -> Extension {
     let spec = service.get("spec").unwrap_or(&Value::Null);
     let (group, version) = (text(spec, "group"), text(spec, "version"));
     Extension {
         group: group.to_owned(),
         version: version.to_owned(),
         server: Some(server_of(spec)),
-        resources: before.find(group, version).map(|known| known.resources.clone()).unwrap_or_default(),
+        resources: previous
+            .find(group, version)
+            .map(|existing| existing.resources.clone())
+            .unwrap_or_default(),
         is_available: false,
     }
 }
 
 /// Asks one server what it has, and writes whether it answered.
-async fn examine(registry: &Registry, service: &Value, before: &Extensions) -> Extension {
+async fn check_availability(registry: &Registry, service: &Value, previous: &Extensions) -> Extension {
     let spec = service.get("spec").unwrap_or(&Value::Null);
     let server = server_of(spec);
-    let mut extension = unasked(service, before);
-    let answer = discover(registry, spec, &server, &extension).await;
-    let (reason, message) = match answer {
+    let mut extension = unchecked_extension(service, previous);
+    let result = discover(registry, spec, &server, &extension).await;
+    let (reason, message) = match result {
         Ok(resources) => {
             (extension.resources, extension.is_available) = (resources, true);
             ("Passed", "all checks passed".to_owned())
         }
         Err((reason, message)) => (reason, message),
     };
-    if let Err(status) = tell(registry, service, extension.is_available, reason, &message).await {
+    if let Err(status) = update_condition(registry, service, extension.is_available, reason, &message).await {
         tracing::debug!(name = meta::name(service), %status, "the condition of an APIService was not written");
     }
     extension
 }
 
 /// The group that this server answers by asking its kubelets.
-fn usage_of_kubelets() -> Extension {
+fn metrics_extension() -> Extension {
     Extension {
         group: usage::GROUP.to_owned(),
         version: usage::VERSION.to_owned(),
@@ -199,11 +204,11 @@ fn server_of(spec: &Value) -> Server {
     let own = |key: &str| spec.pointer(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let port = spec.pointer("/service/port").and_then(Value::as_u64).unwrap_or(PORT_DEFAULT);
     Server {
-        place: ServerLocation::Service(own("/service/namespace"), own("/service/name"), port.to_string()),
+        location: ServerLocation::Service(own("/service/namespace"), own("/service/name"), port.to_string()),
         // What is no base64 was refused when it was written.
         ca_pem: STANDARD.decode(text(spec, "caBundle")).unwrap_or_default(),
         skip_verification: spec.get("insecureSkipTLSVerify") == Some(&Value::Bool(true)),
-        proof: ServerAuth::FrontProxy,
+        auth: ServerAuth::FrontProxy,
     }
 }
 
@@ -220,16 +225,17 @@ async fn discover(
     if loopback::get(registry, ResourcePath::core("services").within(namespace).named(name)).await.is_err() {
         return Err(("ServiceNotFound", format!("service/{name} in {namespace:?} is not present")));
     }
-    if let Err(why) = registry.outbound().connect(&server.place).await {
+    if let Err(error) = registry.outbound().connect(&server.location).await {
         return Err((
             "MissingEndpoints",
-            format!("service/{name} in {namespace:?} cannot be reached: {why}"),
+            format!("service/{name} in {namespace:?} cannot be reached: {error}"),
         ));
     }
     let path = format!("/apis/{group}/{version}");
-    let answer = registry.outbound().get(server, &path, CHECK_TIMEOUT).await;
-    let list = answer
-        .map_err(|why| ("FailedDiscoveryCheck", format!("failing or missing response from {path}: {why}")))?;
+    let result = registry.outbound().get(server, &path, CHECK_TIMEOUT).await;
+    let list = result.map_err(|error| {
+        ("FailedDiscoveryCheck", format!("failing or missing response from {path}: {error}"))
+    })?;
     Ok(resources_of(group, version, &list))
 }
 
@@ -237,23 +243,23 @@ async fn discover(
 fn resources_of(group: &str, version: &str, list: &Value) -> Vec<Resource> {
     let entries = list.get("resources").and_then(Value::as_array).into_iter().flatten();
     let own = |text: &str| -> Str { Str::Owned(text.to_owned()) };
-    let words = |entry: &Value, key: &str| -> Vec<Str> {
-        let words = entry.get(key).and_then(Value::as_array).into_iter().flatten();
-        words.filter_map(Value::as_str).map(own).collect()
+    let strings = |entry: &Value, key: &str| -> Vec<Str> {
+        let strings = entry.get(key).and_then(Value::as_array).into_iter().flatten();
+        strings.filter_map(Value::as_str).map(own).collect()
     };
-    let (parts, wholes): (Vec<&Value>, Vec<&Value>) =
+    let (subresources, resources): (Vec<&Value>, Vec<&Value>) =
         entries.partition(|entry| text(entry, "name").contains('/'));
-    let part = |plural: &str, entry: &Value| {
+    let parse_subresource = |plural: &str, entry: &Value| {
         let (of, name) = text(entry, "name").split_once('/')?;
         (of == plural).then(|| Subresource {
             name: own(name),
             group: own(text(entry, "group")),
             version: own(text(entry, "version")),
             kind: own(text(entry, "kind")),
-            verbs: words(entry, "verbs"),
+            verbs: strings(entry, "verbs"),
         })
     };
-    let whole = |entry: &&Value| {
+    let parse_resource = |entry: &&Value| {
         let (plural, kind) = (text(entry, "name"), text(entry, "kind"));
         let is_namespaced = entry.get("namespaced") == Some(&Value::Bool(true));
         Resource {
@@ -264,20 +270,20 @@ fn resources_of(group: &str, version: &str, list: &Value) -> Vec<Resource> {
             kind: own(kind),
             list_kind: Str::Owned(format!("{kind}List")),
             scope: if is_namespaced { Scope::Namespaced } else { Scope::Cluster },
-            short_names: words(entry, "shortNames"),
-            categories: words(entry, "categories"),
-            verbs: words(entry, "verbs"),
-            subresources: parts.iter().filter_map(|entry| part(plural, entry)).collect(),
+            short_names: strings(entry, "shortNames"),
+            categories: strings(entry, "categories"),
+            verbs: strings(entry, "verbs"),
+            subresources: subresources.iter().filter_map(|entry| parse_subresource(plural, entry)).collect(),
             columns: Vec::new(),
             schema: Str::default(),
             deprecation: Str::default(),
         }
     };
-    wholes.iter().map(whole).collect()
+    resources.iter().map(parse_resource).collect()
 }
 
 /// Writes the condition `Available` when it is another than before.
-async fn tell(
+async fn update_condition(
     registry: &Registry,
     service: &Value,
     is_available: bool,
@@ -286,15 +292,15 @@ async fn tell(
 ) -> Result<(), Status> {
     let status = if is_available { "True" } else { "False" };
     let conditions = service.pointer("/status/conditions").and_then(Value::as_array);
-    let (known, mut conditions): (Vec<Value>, Vec<Value>) =
+    let (existing, mut conditions): (Vec<Value>, Vec<Value>) =
         conditions.into_iter().flatten().cloned().partition(|one| text(one, "type") == "Available");
-    let known = known.first().unwrap_or(&Value::Null);
-    let is_same = text(known, "status") == status;
+    let existing = existing.first().unwrap_or(&Value::Null);
+    let is_same = text(existing, "status") == status;
     // Messages tell of attempts, and may differ each time.
-    if is_same && text(known, "reason") == reason {
+    if is_same && text(existing, "reason") == reason {
         return Ok(());
     }
-    let since = known.get("lastTransitionTime").filter(|_| is_same).cloned();
+    let since = existing.get("lastTransitionTime").filter(|_| is_same).cloned();
     conditions.push(json!({
         "type": "Available",
         "status": status,
@@ -302,10 +308,10 @@ async fn tell(
         "message": message,
         "lastTransitionTime": since.unwrap_or_else(|| time::seconds(Timestamp::now()).into()),
     }));
-    let mut told = service.clone();
-    told["status"] = json!({ "conditions": conditions });
+    let mut updated = service.clone();
+    updated["status"] = json!({ "conditions": conditions });
     let name = meta::name(service);
-    loopback::update(registry, ResourcePath::v1(GROUP, PLURAL).named(name).part("status"), &told)
+    loopback::update(registry, ResourcePath::v1(GROUP, PLURAL).named(name).subresource("status"), &updated)
         .await
         .map(drop)
 }
@@ -330,7 +336,7 @@ mod tests {
     fn an_api_service_says_where_its_server_is() {
         let spec = json!({"service": {"namespace": "n", "name": "s"}, "caBundle": "YQ=="});
         let server = server_of(&spec);
-        assert_eq!(server.place, ServerLocation::Service("n".into(), "s".into(), "443".into()));
+        assert_eq!(server.location, ServerLocation::Service("n".into(), "s".into(), "443".into()));
         assert_eq!((server.ca_pem.as_slice(), server.skip_verification), (&b"a"[..], false));
     }
 }

@@ -28,28 +28,28 @@ use http::request::Parts;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::audit::Record;
+use crate::audit::AuditContext;
 use crate::authorization::Authorizer;
-use crate::outbound::Remote;
+use crate::outbound::ReviewWebhook;
 use crate::registry::Registry;
 use crate::request::Peer;
 use bootstrap::BootstrapTokenError;
-use given::{GivenTokens, ReviewError};
+use given::{ReviewError, StaticTokens};
 use oidc::{Anonymous, Configuration, Issuer, IssuerTokenError};
 use tokens::AccountTokenError;
 
 pub(crate) use nodes::{BoundNode, certificate_user};
 pub use settings::{Authentication, SettingsError, TokenAuthenticator};
-pub(crate) use tokens::{Tokens, user_of};
+pub(crate) use tokens::{ServiceAccountTokens, user_of};
 
 /// How long an accepted token is believed without looking again, and so how long a deleted
 /// ServiceAccount's token may still work (kube-apiserver's figure).
-pub(crate) const REMEMBER: Duration = Duration::from_secs(10);
+pub(crate) const TOKEN_CACHE_TTL: Duration = Duration::from_secs(10);
 /// Name of the user without credentials.
 pub(crate) const ANONYMOUS: &str = "system:anonymous";
 
 /// Most accepted tokens that are remembered. Beyond it all are forgotten and looked at again.
-const REMEMBERED_MAX: usize = 10_000;
+const CACHED_TOKENS_MAX: usize = 10_000;
 
 /// Why a bearer token is refused. This is for the log: a client only learns that it is.
 #[derive(Debug, thiserror::Error)]
@@ -69,38 +69,39 @@ pub(crate) enum TokenError {
 /// Finds out who asks.
 pub(crate) struct Authenticator {
     registry: Registry,
-    tokens: Tokens,
-    given: GivenTokens,
+    tokens: ServiceAccountTokens,
+    static_tokens: StaticTokens,
     issuers: Vec<Issuer>,
-    webhook: Option<Remote>,
+    webhook: Option<ReviewWebhook>,
     sessions: Option<Arc<dyn TokenAuthenticator>>,
     anonymous: Option<Anonymous>,
-    remembered: Mutex<HashMap<[u8; 32], (UserInfo, Instant)>>,
+    cache: Mutex<HashMap<[u8; 32], (UserInfo, Instant)>>,
 }
 
 impl Authenticator {
     /// # Errors
     /// What is wrong with the settings.
     pub(crate) fn new(
-        told: &Authentication,
-        tokens: Tokens,
+        config: &Authentication,
+        tokens: ServiceAccountTokens,
         registry: &Registry,
     ) -> Result<Self, SettingsError> {
-        let given = told.tokens.as_deref().map(GivenTokens::parse).transpose();
-        let settings = told.configuration.as_deref().map(Configuration::parse).transpose();
+        let static_tokens = config.tokens.as_deref().map(StaticTokens::parse).transpose();
+        let settings = config.configuration.as_deref().map(Configuration::parse).transpose();
         let mut settings = settings.map_err(SettingsError::Configuration)?;
         let anonymous = settings.as_mut().and_then(|settings| settings.anonymous.take());
         let issuers = settings.map(Configuration::issuers).transpose();
-        let webhook = told.webhook.as_ref().map(|file| Remote::of_kubeconfig(&file.text, &file.folder));
+        let webhook =
+            config.webhook.as_ref().map(|file| ReviewWebhook::from_kubeconfig(&file.text, &file.folder));
         Ok(Self {
             registry: registry.clone(),
             tokens,
-            given: given.map_err(SettingsError::Tokens)?.unwrap_or_default(),
+            static_tokens: static_tokens.map_err(SettingsError::Tokens)?.unwrap_or_default(),
             issuers: issuers.map_err(SettingsError::Configuration)?.unwrap_or_default(),
             webhook: webhook.transpose().map_err(SettingsError::Webhook)?,
-            sessions: told.sessions.clone(),
+            sessions: config.sessions.clone(),
             anonymous,
-            remembered: Mutex::default(),
+            cache: Mutex::default(),
         })
     }
 
@@ -110,14 +111,14 @@ impl Authenticator {
     /// 401 for credentials that prove nothing, 403 for impersonation without the right to it.
     pub(crate) async fn identify(&self, parts: &Parts, authorizer: &Authorizer) -> Result<UserInfo, Status> {
         let user = self.authenticate(parts).await?;
-        if let Some(record) = Record::of(parts) {
-            record.authenticated(&user);
+        if let Some(audit) = AuditContext::from_parts(parts) {
+            audit.set_actor(&user);
         }
         impersonate::apply(user, &parts.headers, authorizer).await
     }
 
     /// Checks a token for `audiences`; for TokenReview.
-    pub(crate) fn tokens(&self) -> &Tokens {
+    pub(crate) fn tokens(&self) -> &ServiceAccountTokens {
         &self.tokens
     }
 
@@ -133,11 +134,11 @@ impl Authenticator {
         }
         let Some(token) = bearer(parts) else {
             // Any web site can make a browser send plain HTTP to loopback: it gets nothing by that.
-            let is_welcome = !parts.extensions.get::<Peer>().is_some_and(|peer| peer.is_plain)
+            let allows_anonymous = !parts.extensions.get::<Peer>().is_some_and(|peer| peer.is_plain)
                 && self.anonymous.as_ref().is_none_or(|rule| rule.allows(parts.uri.path()));
-            return if is_welcome { Ok(UserInfo::anonymous()) } else { Err(Status::unauthorized()) };
+            return if allows_anonymous { Ok(UserInfo::anonymous()) } else { Err(Status::unauthorized()) };
         };
-        self.user_of(token).await.map_err(|why| {
+        self.authenticate_token(token).await.map_err(|why| {
             tracing::debug!(%why, "a bearer token was refused");
             match why {
                 // A store that is away for a moment must not sign everybody out.
@@ -151,42 +152,42 @@ impl Authenticator {
     ///
     /// # Errors
     /// Why it is refused, for the log.
-    pub(crate) async fn user_of(&self, token: &str) -> Result<UserInfo, TokenError> {
-        if let Some((id, secret)) = bootstrap::parts(token) {
-            return Ok(Box::pin(bootstrap::user(&self.registry, id, secret)).await?);
+    pub(crate) async fn authenticate_token(&self, token: &str) -> Result<UserInfo, TokenError> {
+        if let Some((id, secret)) = bootstrap::parse(token) {
+            return Ok(Box::pin(bootstrap::authenticate(&self.registry, id, secret)).await?);
         }
-        if let Some(user) = self.given.user(token) {
+        if let Some(user) = self.static_tokens.user(token) {
             return Ok(user.clone());
         }
         if let Some(user) = self.sessions.as_ref().and_then(|sessions| sessions.user_of(token)) {
             return user.await.map_err(TokenError::Session);
         }
         let digest: [u8; 32] = Sha256::digest(token.as_bytes()).into();
-        if let Some((user, at)) = self.remembered.lock().get(&digest)
-            && at.elapsed() < REMEMBER
+        if let Some((user, at)) = self.cache.lock().get(&digest)
+            && at.elapsed() < TOKEN_CACHE_TTL
         {
             return Ok(user.clone());
         }
         // Boxed, since it is seldom done, and much: others may have to be asked.
-        let user = Box::pin(self.examine(token)).await?;
-        let mut remembered = self.remembered.lock();
-        if remembered.len() >= REMEMBERED_MAX {
-            remembered.clear();
+        let user = Box::pin(self.verify_token(token)).await?;
+        let mut cache = self.cache.lock();
+        if cache.len() >= CACHED_TOKENS_MAX {
+            cache.clear();
         }
-        remembered.insert(digest, (user.clone(), Instant::now()));
+        cache.insert(digest, (user.clone(), Instant::now()));
         Ok(user)
     }
 
     /// The user of a token that an issuer, this cluster or the webhook knows.
-    async fn examine(&self, token: &str) -> Result<UserInfo, TokenError> {
+    async fn verify_token(&self, token: &str) -> Result<UserInfo, TokenError> {
         let claimed = if self.issuers.is_empty() { None } else { claimed_issuer(token) };
         let issuer = self.issuers.iter().find(|issuer| claimed.as_deref() == Some(issuer.url()));
         let outbound = self.registry.outbound();
         if let Some(issuer) = issuer {
-            return Ok(issuer.user(token, outbound).await?);
+            return Ok(issuer.authenticate(token, outbound).await?);
         }
-        match (self.tokens.user(token).await, &self.webhook) {
-            (Err(_), Some(webhook)) => Ok(given::reviewed(webhook, outbound, token).await?),
+        match (self.tokens.authenticate(token).await, &self.webhook) {
+            (Err(_), Some(webhook)) => Ok(given::review_token(webhook, outbound, token).await?),
             (own, _) => Ok(own?),
         }
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use coracle_api::selector::FieldSelector;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_plan::node_access::{self, Answer, Selected};
+use coracle_plan::node_access::{self, NodeDecision, SelectorKey};
 use coracle_plan::rbac::{Attributes, Index, Rule, Target};
 use parking_lot::RwLock;
 
@@ -31,7 +31,7 @@ const NODE_ROLES: [&str; 2] = ["system:node", "system:coracle:node"];
 
 /// What the roles or the webhook say of a question.
 #[derive(Clone, Debug)]
-pub(crate) struct Opinion {
+pub(crate) struct AccessDecision {
     /// Whether they allow it.
     pub(crate) is_allowed: bool,
     /// Why, or why not; there is not always something to say.
@@ -45,7 +45,7 @@ pub(crate) struct Authorizer {
     /// Without them nothing is a node's own.
     relations: Option<NodeRelations>,
     /// Asked last, if there is one.
-    reviewer: Option<Arc<WebhookAuthorizer>>,
+    webhook: Option<Arc<WebhookAuthorizer>>,
     /// What no role grants is allowed, too.
     always_allow: bool,
 }
@@ -54,13 +54,13 @@ impl Authorizer {
     /// One that knows no roles yet.
     pub(crate) fn new(
         relations: NodeRelations,
-        reviewer: Option<WebhookAuthorizer>,
+        webhook: Option<WebhookAuthorizer>,
         always_allow: bool,
     ) -> Self {
         Self {
             index: Arc::default(),
             relations: Some(relations),
-            reviewer: reviewer.map(Arc::new),
+            webhook: webhook.map(Arc::new),
             always_allow,
         }
     }
@@ -92,10 +92,10 @@ impl Authorizer {
         {
             return Ok(());
         }
-        let (what, selection) = (attributes(user, info), Selection::of(info));
-        let refused = self.decide(&what, selection);
+        let (attrs, selectors) = (attributes(user, info), RawSelectors::of(info));
+        let refused = self.decide(&attrs, selectors);
         let is_granted =
-            refused.is_err() && self.is_granted_elsewhere(user, &what, selection, &info.version).await;
+            refused.is_err() && self.is_allowed_by_webhook(user, &attrs, selectors, &info.version).await;
         if is_granted { Ok(()) } else { refused }
     }
 
@@ -109,114 +109,126 @@ impl Authorizer {
         verb: &str,
         target: Target<'_>,
     ) -> Result<(), Status> {
-        let what = Attributes { user: &user.name, groups: &user.groups, verb, target };
-        let refused = self.decide(&what, Selection::default());
+        let attrs = Attributes { user: &user.name, groups: &user.groups, verb, target };
+        let refused = self.decide(&attrs, RawSelectors::default());
         let is_granted =
-            refused.is_err() && self.is_granted_elsewhere(user, &what, Selection::default(), "*").await;
+            refused.is_err() && self.is_allowed_by_webhook(user, &attrs, RawSelectors::default(), "*").await;
         if is_granted { Ok(()) } else { refused }
     }
 
     /// Whether the webhook allows what the roles do not; no without one. It is told the `version` of the
     /// resource, too, which roles do not know.
-    pub(crate) async fn is_granted_elsewhere(
+    pub(crate) async fn is_allowed_by_webhook(
         &self,
         user: &UserInfo,
-        what: &Attributes<'_>,
-        selection: Selection<'_>,
+        attrs: &Attributes<'_>,
+        selectors: RawSelectors<'_>,
         version: &str,
     ) -> bool {
-        let Some(reviewer) = self.reviewer() else { return false };
+        let Some(webhook) = self.webhook() else { return false };
         // Boxed, since few clusters have a webhook, and every request is authorized.
-        let opinion = Box::pin(reviewer.authorize(user, what, selection, version)).await;
-        opinion.is_ok_and(|opinion| opinion.is_allowed)
+        let decision = Box::pin(webhook.authorize(user, attrs, selectors, version)).await;
+        decision.is_ok_and(|decision| decision.is_allowed)
     }
 
     /// The webhook, for who must ask it apart from the roles.
-    pub(crate) fn reviewer(&self) -> Option<&WebhookAuthorizer> {
-        self.reviewer.as_deref()
+    pub(crate) fn webhook(&self) -> Option<&WebhookAuthorizer> {
+        self.webhook.as_deref()
     }
 
     /// What the roles say of something.
-    pub(crate) fn explain(&self, what: &Attributes<'_>, selection: Selection<'_>) -> Opinion {
+    pub(crate) fn explain(&self, attrs: &Attributes<'_>, selectors: RawSelectors<'_>) -> AccessDecision {
         let index = self.index.read();
-        match index.allows(what) {
-            Some(grant) => Opinion { is_allowed: true, reason: grant.to_string() },
-            None => self.explain_ungranted(&index, what, selection),
+        match index.allows(attrs) {
+            Some(grant) => AccessDecision { is_allowed: true, reason: grant.to_string() },
+            None => self.explain_ungranted(&index, attrs, selectors),
         }
     }
 
     /// [`Authorizer::explain`] of a request.
     pub(crate) fn explain_request(&self, user: &UserInfo, info: &RequestInfo) -> String {
-        self.explain(&attributes(user, info), Selection::of(info)).reason
+        self.explain(&attributes(user, info), RawSelectors::of(info)).reason
     }
 
-    fn decide(&self, what: &Attributes<'_>, selection: Selection<'_>) -> Result<(), Status> {
+    fn decide(&self, attrs: &Attributes<'_>, selectors: RawSelectors<'_>) -> Result<(), Status> {
         let index = self.index.read();
-        if index.allows(what).is_some() {
+        if index.allows(attrs).is_some() {
             return Ok(());
         }
-        let Opinion { is_allowed, reason: why } = self.explain_ungranted(&index, what, selection);
+        let AccessDecision { is_allowed, reason } = self.explain_ungranted(&index, attrs, selectors);
         if is_allowed {
             return Ok(());
         }
-        let (group, plural, name) = match what.target {
+        let (group, plural, name) = match attrs.target {
             Target::Resource { group, plural, name, .. } => (group, plural, name.unwrap_or_default()),
             Target::Path(_) => ("", "", ""),
         };
-        if why.is_empty() {
-            return Err(Status::forbidden(group, plural, name, what));
+        if reason.is_empty() {
+            return Err(Status::forbidden(group, plural, name, attrs));
         }
-        Err(Status::forbidden(group, plural, name, format_args!("{what}: {why}")))
+        Err(Status::forbidden(group, plural, name, format_args!("{attrs}: {reason}")))
     }
 
     /// What is said of something that no role grants: it may be a node's own. Roles that are granted and do not
     /// exist are told with a refusal.
-    fn explain_ungranted(&self, index: &Index, what: &Attributes<'_>, selection: Selection<'_>) -> Opinion {
+    fn explain_ungranted(
+        &self,
+        index: &Index,
+        attrs: &Attributes<'_>,
+        selectors: RawSelectors<'_>,
+    ) -> AccessDecision {
         if self.always_allow {
-            return Opinion { is_allowed: true, reason: String::new() };
+            return AccessDecision { is_allowed: true, reason: String::new() };
         }
-        let mut opinion = self.explain_own(index, what, selection);
-        if opinion.is_allowed {
-            return opinion;
+        let mut decision = self.authorize_node(index, attrs, selectors);
+        if decision.is_allowed {
+            return decision;
         }
-        let missing = index.missing_roles(what.user, what.groups, what.target.namespace());
-        opinion.reason = match (opinion.reason.as_str(), missing.as_str()) {
-            (why, "") => why.to_owned(),
+        let missing = index.missing_roles(attrs.user, attrs.groups, attrs.target.namespace());
+        decision.reason = match (decision.reason.as_str(), missing.as_str()) {
+            (reason, "") => reason.to_owned(),
             ("", missing) => format!("RBAC: {missing}"),
-            (why, missing) => format!("{why}\nRBAC: {missing}"),
+            (reason, missing) => format!("{reason}\nRBAC: {missing}"),
         };
-        opinion
+        decision
     }
 
     /// Whether a node asks for what is its own.
-    fn explain_own(&self, index: &Index, what: &Attributes<'_>, selection: Selection<'_>) -> Opinion {
-        let refused = |reason| Opinion { is_allowed: false, reason };
-        let Some(node) = node_access::node_of(what.user, what.groups) else { return refused(String::new()) };
-        let is_related = || match (&self.relations, what.target) {
+    fn authorize_node(
+        &self,
+        index: &Index,
+        attrs: &Attributes<'_>,
+        selectors: RawSelectors<'_>,
+    ) -> AccessDecision {
+        let refused = |reason| AccessDecision { is_allowed: false, reason };
+        let Some(node) = node_access::node_of(attrs.user, attrs.groups) else {
+            return refused(String::new());
+        };
+        let is_related = || match (&self.relations, attrs.target) {
             (
                 Some(relations),
                 Target::Resource { plural, namespace: Some(namespace), name: Some(name), .. },
-            ) => relations.has(node, namespace, plural, name),
+            ) => relations.is_related(node, namespace, plural, name),
             (Some(relations), Target::Resource { plural: "persistentvolumes", name: Some(name), .. }) => {
                 relations.has_volume(node, name)
             }
             (Some(relations), Target::Resource { group, plural, name: Some(name), .. }) => {
-                relations.is_about(node, group, plural, name)
+                relations.is_assigned_to(node, group, plural, name)
             }
             _ => false,
         };
-        let answer = node_access::decide(node, what, |part| selection.demanded(part));
-        if let Answer::No(why) = answer {
+        let answer = node_access::decide(node, attrs, |part| selectors.exact_match(part));
+        if let NodeDecision::NotAllowed(why) = answer {
             return refused(why);
         }
         let mut rules = NODE_ROLES.into_iter().filter_map(|role| index.role(None, role)).flatten();
-        if !rules.any(|rule| rule.allows(what.verb, &what.target)) {
+        if !rules.any(|rule| rule.allows(attrs.verb, &attrs.target)) {
             return refused(String::new());
         }
-        if answer == Answer::IfRelated && !is_related() {
+        if answer == NodeDecision::IfRelated && !is_related() {
             return refused(format!("no relationship found between node '{node}' and this object"));
         }
-        Opinion { is_allowed: true, reason: String::new() }
+        AccessDecision { is_allowed: true, reason: String::new() }
     }
 
     /// The rules that a user has in a namespace, or cluster-wide.
@@ -237,14 +249,14 @@ impl Authorizer {
 
 /// What the objects of a question are to be, as requests state it; empty texts select everything.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Selection<'a> {
+pub(crate) struct RawSelectors<'a> {
     /// A field selector.
     pub(crate) fields: &'a str,
     /// A label selector.
     pub(crate) labels: &'a str,
 }
 
-impl<'a> Selection<'a> {
+impl<'a> RawSelectors<'a> {
     /// That of a request; only those for several objects have one.
     fn of(info: &'a RequestInfo) -> Self {
         if !matches!(info.verb, Verb::List | Verb::Watch | Verb::DeleteCollection) {
@@ -255,14 +267,14 @@ impl<'a> Selection<'a> {
     }
 
     /// The value that a field or label must have, if there is just one.
-    fn demanded(&self, part: Selected<'_>) -> Option<String> {
+    fn exact_match(&self, part: SelectorKey<'_>) -> Option<String> {
         match part {
-            Selected::Field(field) => {
+            SelectorKey::Field(field) => {
                 let selector = FieldSelector::parse(self.fields).ok()?;
                 selector.exact(field).map(str::to_owned)
             }
             // One plain equality, as kubelets ask.
-            Selected::Label(label) => {
+            SelectorKey::Label(label) => {
                 let (key, value) = self.labels.split_once('=')?;
                 let is_plain = !value.contains([',', '=', ' ']);
                 (key == label && is_plain).then(|| value.to_owned())

@@ -18,7 +18,7 @@ use crate::request::RequestInfo;
 /// Faults of one kind that are in force at a time; one more is refused.
 const FAULTS_MAX: usize = 256;
 /// How the users of the cluster's own components begin.
-const COMPONENTS: [&str; 3] = ["system:kube-", "system:node:", "system:apiserver"];
+const COMPONENT_USER_PREFIXES: [&str; 3] = ["system:kube-", "system:node:", "system:apiserver"];
 /// The verbs of requests for resources.
 const VERBS: [&str; 8] = ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"];
 
@@ -130,7 +130,7 @@ impl Faults {
     }
 
     /// Whether any request may be delayed or failed.
-    pub(crate) fn affect_requests(&self) -> bool {
+    pub(crate) fn has_request_faults(&self) -> bool {
         !self.0.requests.lock().is_empty()
     }
 
@@ -145,13 +145,13 @@ impl Faults {
     }
 
     /// Waits while a webhook hangs; false if that is as long as `limit`.
-    pub(crate) async fn outlasts_webhook(&self, name: &str, limit: Duration) -> bool {
+    pub(crate) async fn wait_for_webhook(&self, name: &str, timeout: Duration) -> bool {
         let mut hanging = self.0.webhooks.subscribe();
-        tokio::time::timeout(limit, hanging.wait_for(|names| !names.contains(name))).await.is_ok()
+        tokio::time::timeout(timeout, hanging.wait_for(|names| !names.contains(name))).await.is_ok()
     }
 
     /// Notes an open watch; the answer comes when it is to expire.
-    pub(crate) fn watch_opened(&self, info: &RequestInfo, user: &str) -> oneshot::Receiver<()> {
+    pub(crate) fn register_watch(&self, info: &RequestInfo, user: &str) -> oneshot::Receiver<()> {
         let (expire, expired) = oneshot::channel();
         let mut watches = self.0.watches.lock();
         // Those that have ended make room before the list grows.
@@ -192,7 +192,7 @@ impl RequestMatch {
             && (self.namespace.is_none() || self.namespace.as_deref() == namespace)
             && match &self.user {
                 Some(wanted) => wanted == user,
-                None => !COMPONENTS.iter().any(|prefix| user.starts_with(prefix)),
+                None => !COMPONENT_USER_PREFIXES.iter().any(|prefix| user.starts_with(prefix)),
             }
     }
 }

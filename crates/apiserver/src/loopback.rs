@@ -14,7 +14,7 @@ use serde_json::Value;
 pub(crate) use drift::DriftWatch;
 
 use crate::registry::{Frames, Registry, Reply};
-use crate::request::{Call, MANAGER, ObjectFormat, Query, RequestInfo, Verb, own_identity};
+use crate::request::{Call, MANAGER, ObjectFormat, Query, RequestInfo, Verb, loopback_user};
 
 /// A resource or one object of it.
 #[derive(Debug, Clone, Copy)]
@@ -30,7 +30,7 @@ pub(crate) struct ResourcePath<'a> {
     /// Name, for one object.
     pub(crate) name: Option<&'a str>,
     /// Which part of it, for one such as `status`.
-    pub(crate) part: Option<&'a str>,
+    pub(crate) subresource: Option<&'a str>,
 }
 
 impl<'a> ResourcePath<'a> {
@@ -41,7 +41,7 @@ impl<'a> ResourcePath<'a> {
 
     /// A collection of version `v1` of a group.
     pub(crate) const fn v1(group: &'a str, plural: &'a str) -> Self {
-        Self { group, version: "v1", plural, namespace: None, name: None, part: None }
+        Self { group, version: "v1", plural, namespace: None, name: None, subresource: None }
     }
 
     /// The same in a namespace.
@@ -57,8 +57,8 @@ impl<'a> ResourcePath<'a> {
     }
 
     /// A part of it.
-    pub(crate) const fn part(mut self, part: &'a str) -> Self {
-        self.part = Some(part);
+    pub(crate) const fn subresource(mut self, subresource: &'a str) -> Self {
+        self.subresource = Some(subresource);
         self
     }
 
@@ -73,7 +73,7 @@ impl<'a> ResourcePath<'a> {
             version: self.version.to_owned(),
             namespace: self.namespace.map(str::to_owned),
             plural: self.plural.to_owned(),
-            subresource: self.part.map(str::to_owned),
+            subresource: self.subresource.map(str::to_owned),
             name: self.name.map(str::to_owned),
             rest: Vec::new(),
         }
@@ -84,8 +84,8 @@ impl<'a> ResourcePath<'a> {
 ///
 /// # Errors
 /// The registry's, 404 among them.
-pub(crate) async fn get(registry: &Registry, at: ResourcePath<'_>) -> Result<Value, Status> {
-    object(registry, at.info(Verb::Get, Method::GET, ""), Bytes::new()).await
+pub(crate) async fn get(registry: &Registry, path: ResourcePath<'_>) -> Result<Value, Status> {
+    request_object(registry, path.info(Verb::Get, Method::GET, ""), Bytes::new()).await
 }
 
 /// Creates an object.
@@ -94,10 +94,10 @@ pub(crate) async fn get(registry: &Registry, at: ResourcePath<'_>) -> Result<Val
 /// The registry's, 409 `AlreadyExists` among them.
 pub(crate) async fn create(
     registry: &Registry,
-    at: ResourcePath<'_>,
+    path: ResourcePath<'_>,
     value: &Value,
 ) -> Result<Value, Status> {
-    create_as(registry, at, value, MANAGER).await
+    create_as(registry, path, value, MANAGER).await
 }
 
 /// Creates an object whose fields are another manager's.
@@ -106,11 +106,11 @@ pub(crate) async fn create(
 /// As [`create`].
 pub(crate) async fn create_as(
     registry: &Registry,
-    at: ResourcePath<'_>,
+    path: ResourcePath<'_>,
     value: &Value,
     manager: &str,
 ) -> Result<Value, Status> {
-    write(registry, at.info(Verb::Create, Method::POST, ""), value, manager).await
+    write(registry, path.info(Verb::Create, Method::POST, ""), value, manager).await
 }
 
 /// Replaces an object; with a resourceVersion in it, only if it is still that one.
@@ -119,10 +119,10 @@ pub(crate) async fn create_as(
 /// The registry's, 409 `Conflict` among them.
 pub(crate) async fn update(
     registry: &Registry,
-    at: ResourcePath<'_>,
+    path: ResourcePath<'_>,
     value: &Value,
 ) -> Result<Value, Status> {
-    update_as(registry, at, value, MANAGER).await
+    update_as(registry, path, value, MANAGER).await
 }
 
 /// Replaces an object whose changed fields are another manager's.
@@ -131,11 +131,11 @@ pub(crate) async fn update(
 /// As [`update`].
 pub(crate) async fn update_as(
     registry: &Registry,
-    at: ResourcePath<'_>,
+    path: ResourcePath<'_>,
     value: &Value,
     manager: &str,
 ) -> Result<Value, Status> {
-    write(registry, at.info(Verb::Update, Method::PUT, ""), value, manager).await
+    write(registry, path.info(Verb::Update, Method::PUT, ""), value, manager).await
 }
 
 async fn write(
@@ -145,48 +145,48 @@ async fn write(
     manager: &str,
 ) -> Result<Value, Status> {
     let call = call(info, Bytes::from(serde_json::to_vec(value).map_err(Status::internal)?));
-    answer(registry, Call { field_manager: manager.to_owned(), ..call }).await
+    send(registry, Call { field_manager: manager.to_owned(), ..call }).await
 }
 
 /// Deletes an object.
 ///
 /// # Errors
 /// The registry's, 404 among them.
-pub(crate) async fn delete(registry: &Registry, at: ResourcePath<'_>) -> Result<(), Status> {
-    object(registry, at.info(Verb::Delete, Method::DELETE, ""), Bytes::new()).await.map(drop)
+pub(crate) async fn delete(registry: &Registry, path: ResourcePath<'_>) -> Result<(), Status> {
+    request_object(registry, path.info(Verb::Delete, Method::DELETE, ""), Bytes::new()).await.map(drop)
 }
 
 /// Everything that a collection holds now, then a bookmark, then changes.
 ///
 /// # Errors
 /// The registry's.
-pub(crate) async fn watch(registry: &Registry, at: ResourcePath<'_>) -> Result<Frames, Status> {
+pub(crate) async fn watch(registry: &Registry, path: ResourcePath<'_>) -> Result<Frames, Status> {
     let query = "watch=true&allowWatchBookmarks=true&sendInitialEvents=true\
                  &resourceVersionMatch=NotOlderThan&timeoutSeconds=86400";
-    frames(registry, at, query).await
+    open_watch(registry, path, query).await
 }
 
 /// The changes of a collection, or of one object, from now on.
 ///
 /// # Errors
 /// The registry's.
-pub(crate) async fn watch_from_now(registry: &Registry, at: ResourcePath<'_>) -> Result<Frames, Status> {
+pub(crate) async fn watch_from_now(registry: &Registry, path: ResourcePath<'_>) -> Result<Frames, Status> {
     let query = "watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan&timeoutSeconds=86400";
-    frames(registry, at, query).await
+    open_watch(registry, path, query).await
 }
 
-async fn frames(registry: &Registry, at: ResourcePath<'_>, query: &str) -> Result<Frames, Status> {
-    match registry.handle(&call(at.info(Verb::Watch, Method::GET, query), Bytes::new())).await? {
+async fn open_watch(registry: &Registry, path: ResourcePath<'_>, query: &str) -> Result<Frames, Status> {
+    match registry.handle(&call(path.info(Verb::Watch, Method::GET, query), Bytes::new())).await? {
         Reply::Watch { frames, .. } => Ok(frames),
         Reply::Object { .. } => Err(Status::internal("a watch was answered with an object")),
     }
 }
 
-async fn object(registry: &Registry, info: RequestInfo, body: Bytes) -> Result<Value, Status> {
-    answer(registry, call(info, body)).await
+async fn request_object(registry: &Registry, info: RequestInfo, body: Bytes) -> Result<Value, Status> {
+    send(registry, call(info, body)).await
 }
 
-async fn answer(registry: &Registry, call: Call) -> Result<Value, Status> {
+async fn send(registry: &Registry, call: Call) -> Result<Value, Status> {
     match registry.handle(&call).await? {
         Reply::Object { body, .. } => serde_json::from_slice(&body.into_bytes()).map_err(Status::internal),
         Reply::Watch { .. } => Err(Status::internal("an object was answered with a watch")),
@@ -196,13 +196,13 @@ async fn answer(registry: &Registry, call: Call) -> Result<Value, Status> {
 fn call(info: RequestInfo, body: Bytes) -> Call {
     Call {
         info,
-        user: own_identity(),
+        user: loopback_user(),
         format: ObjectFormat::default(),
         content_type: Some("application/json".to_owned()),
         field_manager: MANAGER.to_owned(),
         field_validation: FieldValidation::Ignore,
         dry_run: false,
-        create_refusal: None,
+        create_denial: None,
         user_agent: MANAGER.to_owned(),
         body,
     }

@@ -56,7 +56,7 @@ struct InFlightLabels {
 
 /// Labels of watches and other long-running requests.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct LongLabels {
+struct LongRunningLabels {
     verb: &'static str,
     group: String,
     resource: String,
@@ -88,12 +88,12 @@ pub type OtherMetrics = Arc<dyn Fn(&mut String) + Send + Sync>;
 
 /// How long it takes to decide about requests; clones share the figures.
 #[derive(Clone)]
-pub(crate) struct Decisions {
+pub(crate) struct DecisionMetrics {
     authorization: Stage<AuthorizationLabels>,
     admission: Stage<AdmissionLabels>,
 }
 
-impl Default for Decisions {
+impl Default for DecisionMetrics {
     fn default() -> Self {
         Self {
             authorization: Stage::new_with_constructor(stage_histogram),
@@ -102,24 +102,24 @@ impl Default for Decisions {
     }
 }
 
-impl Decisions {
+impl DecisionMetrics {
     /// A request was let pass or refused by roles.
-    pub(crate) fn authorized(&self, is_allowed: bool, took: Duration) {
+    pub(crate) fn observe_authorization(&self, is_allowed: bool, elapsed: Duration) {
         let result = if is_allowed { "allowed" } else { "denied" };
-        self.authorization.get_or_create(&AuthorizationLabels { result }).observe(took.as_secs_f64());
+        self.authorization.get_or_create(&AuthorizationLabels { result }).observe(elapsed.as_secs_f64());
     }
 
     /// Plugins have looked at a write: `step` is `admit` or `validate`.
-    pub(crate) fn admitted(
+    pub(crate) fn observe_admission(
         &self,
         step: &'static str,
         operation: &'static str,
         is_rejected: bool,
-        took: Duration,
+        elapsed: Duration,
     ) {
         let rejected = if is_rejected { "true" } else { "false" };
         let labels = AdmissionLabels { r#type: step, operation, rejected };
-        self.admission.get_or_create(&labels).observe(took.as_secs_f64());
+        self.admission.get_or_create(&labels).observe(elapsed.as_secs_f64());
     }
 }
 
@@ -133,8 +133,8 @@ pub(crate) struct Metrics {
     requests: Family<RequestLabels, Counter>,
     latency: Latency,
     in_flight: Family<InFlightLabels, Gauge>,
-    long_running: Family<LongLabels, Gauge>,
-    refused: Counter,
+    long_running: Family<LongRunningLabels, Gauge>,
+    dropped: Counter,
     store_revision: Gauge,
     store_compacted: Gauge,
     store_bytes: Gauge<f64, AtomicU64>,
@@ -142,14 +142,14 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new(decisions: &Decisions) -> Self {
+    pub(crate) fn new(decisions: &DecisionMetrics) -> Self {
         let mut new = Self {
             registry: Registry::default(),
             requests: Family::default(),
             latency: Latency::new_with_constructor(latency_histogram),
             in_flight: Family::default(),
             long_running: Family::default(),
-            refused: Counter::default(),
+            dropped: Counter::default(),
             store_revision: Gauge::default(),
             store_compacted: Gauge::default(),
             store_bytes: Gauge::default(),
@@ -164,7 +164,7 @@ impl Metrics {
             "Watches and streams under way",
             new.long_running.clone(),
         );
-        r.register("apiserver_dropped_requests", "Requests refused for load", new.refused.clone());
+        r.register("apiserver_dropped_requests", "Requests refused for load", new.dropped.clone());
         let name = "authorization_duration_seconds";
         r.register(name, "Time to decide whether a request may pass", decisions.authorization.clone());
         let name = "apiserver_admission_step_admission_duration_seconds";
@@ -177,9 +177,9 @@ impl Metrics {
     }
 
     /// Counts a finished request.
-    pub(crate) fn answered(&self, labels: &RequestLabels, took: Option<Duration>) {
+    pub(crate) fn observe_request(&self, labels: &RequestLabels, elapsed: Option<Duration>) {
         self.requests.get_or_create(labels).inc();
-        let Some(took) = took else { return };
+        let Some(elapsed) = elapsed else { return };
         let latency = LatencyLabels {
             verb: labels.verb,
             group: labels.group.clone(),
@@ -188,24 +188,24 @@ impl Metrics {
             subresource: labels.subresource.clone(),
             scope: labels.scope,
         };
-        self.latency.get_or_create(&latency).observe(took.as_secs_f64());
+        self.latency.get_or_create(&latency).observe(elapsed.as_secs_f64());
     }
 
     /// Counts a request as under way until the guard is dropped.
-    pub(crate) fn start(&self, write: bool) -> GaugeGuard {
+    pub(crate) fn track_in_flight(&self, write: bool) -> GaugeGuard {
         let labels = InFlightLabels { request_kind: if write { "mutating" } else { "readOnly" } };
         GaugeGuard::new(self.in_flight.get_or_create_owned(&labels))
     }
 
     /// Counts a watch or stream as under way until the guard is dropped.
-    pub(crate) fn start_long(&self, verb: &'static str, group: &str, resource: &str) -> GaugeGuard {
-        let labels = LongLabels { verb, group: group.to_owned(), resource: resource.to_owned() };
+    pub(crate) fn track_long_running(&self, verb: &'static str, group: &str, resource: &str) -> GaugeGuard {
+        let labels = LongRunningLabels { verb, group: group.to_owned(), resource: resource.to_owned() };
         GaugeGuard::new(self.long_running.get_or_create_owned(&labels))
     }
 
     /// Counts a request that was refused for load.
-    pub(crate) fn refused(&self) {
-        self.refused.inc();
+    pub(crate) fn count_dropped(&self) {
+        self.dropped.inc();
     }
 
     /// The text of `/metrics`, with what `others` add. Figures of the store are taken now.

@@ -22,7 +22,7 @@ use http::Method;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 
-pub(crate) use caller::{MANAGER, Peer, own_identity};
+pub(crate) use caller::{MANAGER, Peer, loopback_user};
 
 /// Longest name of a field manager, in bytes (kube-apiserver's limit); beyond it: 422.
 pub(crate) const FIELD_MANAGER_BYTES_MAX: usize = 128;
@@ -85,7 +85,7 @@ impl Verb {
         !matches!(self, Self::Get | Self::List | Self::Watch | Self::Head | Self::Options)
     }
 
-    fn of_path(method: &Method) -> Self {
+    fn for_path(method: &Method) -> Self {
         match *method {
             Method::GET => Self::Get,
             Method::POST => Self::Post,
@@ -98,7 +98,7 @@ impl Verb {
         }
     }
 
-    fn of_resource(method: &Method) -> Self {
+    fn for_resource(method: &Method) -> Self {
         match *method {
             Method::GET | Method::HEAD => Self::Get,
             Method::POST => Self::Create,
@@ -168,13 +168,13 @@ impl Query {
     pub fn integer(&self, name: &str) -> Result<Option<i64>, Status> {
         let Some(raw) = self.get(name) else { return Ok(None) };
         raw.parse::<i64>().map(Some).map_err(|error| {
-            let why = match error.kind() {
+            let reason = match error.kind() {
                 std::num::IntErrorKind::PosOverflow | std::num::IntErrorKind::NegOverflow => {
                     "value out of range"
                 }
                 _ => "invalid syntax",
             };
-            Status::bad_request(format!("strconv.ParseInt: parsing {raw:?}: {why}"))
+            Status::bad_request(format!("strconv.ParseInt: parsing {raw:?}: {reason}"))
         })
     }
 
@@ -229,7 +229,7 @@ impl RequestInfo {
             path: path.to_owned(),
             query: Query::parse(query.unwrap_or_default()),
             is_resource: false,
-            verb: Verb::of_path(method),
+            verb: Verb::for_path(method),
             group: String::new(),
             version: String::new(),
             namespace: None,
@@ -256,14 +256,14 @@ impl RequestInfo {
             _ => return info,
         };
         info.is_resource = true;
-        info.verb = Verb::of_resource(method);
-        info.take_resource(tail);
+        info.verb = Verb::for_resource(method);
+        info.parse_resource_path(tail);
         info.refine_verb();
         info
     }
 
     /// Reads `[watch/][namespaces/<ns>/]<plural>[/<name>[/<subresource>[/…]]]`.
-    fn take_resource(&mut self, tail: &[String]) {
+    fn parse_resource_path(&mut self, tail: &[String]) {
         let mut tail = tail;
         if tail.len() > 1 && tail[0] == "watch" {
             self.verb = Verb::Watch;
@@ -491,7 +491,7 @@ pub struct Call {
     pub dry_run: bool,
     /// Why the caller may not create the object, if it is one whose PUT or apply would create it
     /// when it is not there; looked up for such calls only.
-    pub create_refusal: Option<Box<Status>>,
+    pub create_denial: Option<Box<Status>>,
     /// `User-Agent`; empty when not sent.
     pub user_agent: String,
     /// The body, at most [`BODY_BYTES_MAX`].
@@ -503,8 +503,8 @@ impl Call {
     ///
     /// # Errors
     /// 403 when the caller may change objects and not create them.
-    pub fn may_create(&self) -> Result<(), Status> {
-        self.create_refusal.as_deref().map_or(Ok(()), |status| Err(status.clone()))
+    pub fn authorize_create(&self) -> Result<(), Status> {
+        self.create_denial.as_deref().map_or(Ok(()), |status| Err(status.clone()))
     }
 
     /// What the query of a create, update or patch says, as `CreateOptions` and `UpdateOptions` have it.

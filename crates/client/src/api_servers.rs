@@ -35,7 +35,7 @@ struct State {
     /// The first is in use; those that failed last stand last. Never empty.
     servers: Vec<Authority>,
     /// Cancelled when another server comes first.
-    term: CancellationToken,
+    failover: CancellationToken,
     /// Failures since a server last answered.
     failures: usize,
     dialer: Dialer,
@@ -48,15 +48,19 @@ impl ApiServers {
     /// When there is none, or one is no such URL.
     pub fn new<T: AsRef<str>>(urls: &[T]) -> Result<Self, Error> {
         let parsed: Result<Vec<Authority>, Error> = urls.iter().map(|url| authority(url.as_ref())).collect();
-        Self::of(parsed?).ok_or_else(|| Error::Url { url: String::new() })
+        Self::from_authorities(parsed?).ok_or_else(|| Error::Url { url: String::new() })
     }
 
     /// Whichever master an uplink leads to. The uplink changes over to another by itself.
     #[must_use]
     pub fn via_uplink(uplink: Uplink) -> Self {
         let servers = vec![Authority::from_static(Dialer::UPLINK_AUTHORITY)];
-        let state =
-            State { servers, term: CancellationToken::new(), failures: 0, dialer: Dialer::Uplink(uplink) };
+        let state = State {
+            servers,
+            failover: CancellationToken::new(),
+            failures: 0,
+            dialer: Dialer::Uplink(uplink),
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -67,15 +71,15 @@ impl ApiServers {
     }
 
     /// The one server of a kubeconfig, whatever its scheme and path are.
-    pub(crate) fn one(url: &Uri) -> Result<Self, Error> {
+    pub(crate) fn single(url: &Uri) -> Result<Self, Error> {
         let only = url.authority().cloned().into_iter().collect();
-        Self::of(only).ok_or_else(|| Error::Url { url: url.to_string() })
+        Self::from_authorities(only).ok_or_else(|| Error::Url { url: url.to_string() })
     }
 
-    fn of(mut servers: Vec<Authority>) -> Option<Self> {
+    fn from_authorities(mut servers: Vec<Authority>) -> Option<Self> {
         deduplicate(&mut servers);
-        let dialer = Dialer::Tcp { silence_max: coracle_uplink::API_SILENCE_MAX };
-        let state = State { servers, term: CancellationToken::new(), failures: 0, dialer };
+        let dialer = Dialer::Tcp { dead_peer_timeout: coracle_uplink::API_DEAD_PEER_TIMEOUT };
+        let state = State { servers, failover: CancellationToken::new(), failures: 0, dialer };
         (!state.servers.is_empty()).then(|| Self(Arc::new(Mutex::new(state))))
     }
 
@@ -109,35 +113,35 @@ impl ApiServers {
     }
 
     /// Cancelled once `server` is no longer the one in use.
-    pub(crate) fn term(&self, server: &Authority) -> CancellationToken {
+    pub(crate) fn failover_token(&self, server: &Authority) -> CancellationToken {
         let state = self.0.lock();
         if state.servers.first() == Some(server) {
-            return state.term.clone();
+            return state.failover.clone();
         }
-        let over = CancellationToken::new();
-        over.cancel();
-        over
+        let cancelled = CancellationToken::new();
+        cancelled.cancel();
+        cancelled
     }
 
     /// A server answered: it is the one in use from now on.
-    pub(crate) fn answered(&self, server: &Authority) {
+    pub(crate) fn record_success(&self, server: &Authority) {
         let mut state = self.0.lock();
         state.failures = 0;
         if let Some(at) = state.servers.iter().position(|one| one == server).filter(|at| *at > 0) {
             state.servers[..=at].rotate_right(1);
-            state.begin_term();
+            state.notify_failover();
         }
     }
 
     /// A connection to a server could not be made, or broke: it is tried after all others.
-    pub(crate) fn failed(&self, server: &Authority) {
+    pub(crate) fn record_failure(&self, server: &Authority) {
         let mut state = self.0.lock();
         state.failures = state.failures.saturating_add(1);
         let Some(at) = state.servers.iter().position(|one| one == server) else { return };
         if at + 1 < state.servers.len() {
             state.servers[at..].rotate_left(1);
             if at == 0 {
-                state.begin_term();
+                state.notify_failover();
             }
         }
     }
@@ -157,9 +161,9 @@ impl ApiServers {
 }
 
 impl State {
-    fn begin_term(&mut self) {
+    fn notify_failover(&mut self) {
         tracing::info!(server = %self.servers[0], "another API server is used now");
-        std::mem::take(&mut self.term).cancel();
+        std::mem::take(&mut self.failover).cancel();
     }
 }
 
@@ -205,31 +209,31 @@ mod tests {
     #[test]
     fn one_that_fails_is_tried_last_and_ends_the_term() {
         let servers = three();
-        let term = servers.term(&at("a:1"));
-        servers.failed(&at("b:2"));
+        let term = servers.failover_token(&at("a:1"));
+        servers.record_failure(&at("b:2"));
         assert_eq!((order(&servers).as_str(), term.is_cancelled()), ("acb", false));
-        servers.failed(&at("a:1"));
+        servers.record_failure(&at("a:1"));
         assert_eq!((order(&servers).as_str(), term.is_cancelled()), ("cba", true));
         // Whoever still asked the old one has no term to wait for.
-        assert!(servers.term(&at("a:1")).is_cancelled());
-        assert!(!servers.term(&at("c:3")).is_cancelled());
+        assert!(servers.failover_token(&at("a:1")).is_cancelled());
+        assert!(!servers.failover_token(&at("c:3")).is_cancelled());
     }
 
     #[test]
     fn one_that_answers_is_used_from_then_on() {
         let servers = three();
-        let term = servers.term(&at("a:1"));
-        servers.answered(&at("a:1"));
+        let term = servers.failover_token(&at("a:1"));
+        servers.record_success(&at("a:1"));
         assert!(!term.is_cancelled());
-        servers.answered(&at("c:3"));
+        servers.record_success(&at("c:3"));
         assert_eq!((order(&servers).as_str(), term.is_cancelled()), ("cab", true));
     }
 
     #[test]
     fn a_single_one_keeps_its_term() {
         let servers = ApiServers::new(&["https://a"]).unwrap();
-        let term = servers.term(&at("a:6443"));
-        servers.failed(&at("a:6443"));
+        let term = servers.failover_token(&at("a:6443"));
+        servers.record_failure(&at("a:6443"));
         assert!(!term.is_cancelled());
         assert_eq!(servers.connect_timeout(), CONNECT_TIMEOUT_MAX);
     }
@@ -241,11 +245,11 @@ mod tests {
         for _ in 0..4 {
             timeouts.push(servers.connect_timeout().as_secs());
             for name in ["a:1", "b:2", "c:3"] {
-                servers.failed(&at(name));
+                servers.record_failure(&at(name));
             }
         }
         assert_eq!(timeouts, [2, 4, 8, 10]);
-        servers.answered(&at("b:2"));
+        servers.record_success(&at("b:2"));
         assert_eq!(servers.connect_timeout(), CONNECT_TIMEOUT_MIN);
     }
 

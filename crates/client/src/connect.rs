@@ -24,10 +24,10 @@ const DEFAULT_NAMESPACE: &str = "default";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The kubeconfig is missing, unreadable or names what it does not hold.
-    #[error("kubeconfig {place} cannot be used")]
+    #[error("kubeconfig {path} cannot be used")]
     Kubeconfig {
         /// The file.
-        place: String,
+        path: String,
         /// What is wrong with it.
         #[source]
         source: kube::config::KubeconfigError,
@@ -88,7 +88,7 @@ pub fn read_kubeconfig(list: &Path) -> Result<Kubeconfig, Error> {
         files = vec![list.to_owned()];
     }
     files.iter().try_fold(Kubeconfig::default(), |merged, file| {
-        let unusable = |source| Error::Kubeconfig { place: file.display().to_string(), source };
+        let unusable = |source| Error::Kubeconfig { path: file.display().to_string(), source };
         Kubeconfig::read_from(file).and_then(|next| merged.merge(next)).map_err(unusable)
     })
 }
@@ -101,22 +101,23 @@ pub fn read_kubeconfig(list: &Path) -> Result<Kubeconfig, Error> {
 /// # Errors
 /// When the file cannot be read or its credentials cannot be used. The server is not contacted.
 pub async fn remote(kubeconfig: &Path, user_agent: &str) -> Result<kube::Client, Error> {
-    let unusable = |source| Error::Kubeconfig { place: kubeconfig.display().to_string(), source };
+    let unusable = |source| Error::Kubeconfig { path: kubeconfig.display().to_string(), source };
     let read = read_kubeconfig(kubeconfig)?;
     let config = kube::Config::from_custom_kubeconfig(read, &KubeConfigOptions::default()).await;
     let config = config.map_err(unusable)?;
     let server = config.cluster_url.to_string();
-    let refused = |source: kube::Error| Error::Client { server: server.clone(), source: Box::new(source) };
+    let client_error =
+        |source: kube::Error| Error::Client { server: server.clone(), source: Box::new(source) };
     if config.proxy_url.is_some() {
         // It knows which kinds of proxy it was built for, and names the one that it was not.
-        return kube::Client::try_from(config).map_err(refused);
+        return kube::Client::try_from(config).map_err(client_error);
     }
     let name = config.tls_server_name.clone().map(ServerName::try_from).transpose();
     let name = name.map_err(|_| Error::Url { url: config.tls_server_name.clone().unwrap_or_default() })?;
-    let tls = config.rustls_client_config().map_err(refused)?;
-    let servers = ApiServers::one(&config.cluster_url)?;
+    let tls = config.rustls_client_config().map_err(client_error)?;
+    let servers = ApiServers::single(&config.cluster_url)?;
     let failover = Failover::new(servers, tls, name);
-    over(config, failover, user_agent).map_err(refused)
+    build_client(config, failover, user_agent).map_err(client_error)
 }
 
 /// A client of these servers, over connections of these settings: their certificate may change while the client
@@ -160,11 +161,15 @@ fn authenticated(
     let url = servers.urls().remove(0);
     let mut config = kube::Config::new(url.parse().map_err(|_| Error::Url { url: url.clone() })?);
     config.auth_info = auth;
-    let refused = |source| Error::Client { server: url, source: Box::new(source) };
-    over(config, Failover::new(servers.clone(), tls, None), user_agent).map_err(refused)
+    let client_error = |source| Error::Client { server: url, source: Box::new(source) };
+    build_client(config, Failover::new(servers.clone(), tls, None), user_agent).map_err(client_error)
 }
 
-fn over(mut config: kube::Config, failover: Failover, user_agent: &str) -> Result<kube::Client, kube::Error> {
+fn build_client(
+    mut config: kube::Config,
+    failover: Failover,
+    user_agent: &str,
+) -> Result<kube::Client, kube::Error> {
     config.headers.push((USER_AGENT, agent_value(user_agent)));
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())

@@ -31,7 +31,7 @@ impl<C: Clone> Connections<C> {
     }
 
     /// The first connection that has room, and a stream on it, which is free again when the permit is dropped.
-    pub(crate) fn stream(&self) -> Result<(C, OwnedSemaphorePermit), Exhausted> {
+    pub(crate) fn acquire(&self) -> Result<(C, OwnedSemaphorePermit), Exhausted> {
         let mut open = self.open.lock();
         let is_full = open.iter().all(|(_, streams)| streams.available_permits() == 0);
         if is_full && open.len() < CONNECTIONS_MAX {
@@ -54,10 +54,10 @@ mod tests {
     fn connections_are_filled_in_order_up_to_the_limit() {
         let count = AtomicUsize::new(0);
         let connections = Connections::new(move || count.fetch_add(1, Ordering::Relaxed));
-        let mut streams: Vec<_> = std::iter::from_fn(|| connections.stream().ok()).collect();
+        let mut streams: Vec<_> = std::iter::from_fn(|| connections.acquire().ok()).collect();
         assert_eq!(streams.len(), STREAMS_MAX * CONNECTIONS_MAX);
         assert_eq!([streams[STREAMS_MAX - 1].0, streams[STREAMS_MAX].0], [0, 1]);
         drop(streams.remove(STREAMS_MAX));
-        assert_eq!(connections.stream().unwrap().0, 1);
+        assert_eq!(connections.acquire().unwrap().0, 1);
     }
 }

@@ -30,17 +30,17 @@ use tokio::time::Instant;
 use spool::Spool;
 
 /// Notes of each type that may wait for the writing task; more are dropped.
-const QUEUE_NOTES_MAX: usize = 4096;
+const QUEUED_EVENTS_MAX: usize = 4096;
 /// Events that one component writes at once, and the time for each of more (the kubelet's `eventBurst` of
 /// 100 and `eventRecordQPS` of 50).
 const WRITE_BURST: u32 = 100;
-const WRITE_PAUSE: Duration = Duration::from_millis(20);
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 /// How many wait for each other once the burst is over.
-const WRITE_GROUP: u32 = 25;
+const WRITE_BATCH: u32 = 25;
 /// Distinct notes that are remembered to count repeats; the least recent is forgotten.
-const REMEMBERED_NOTES_MAX: usize = 4096;
+const CACHED_EVENTS_MAX: usize = 4096;
 /// Objects whose rate is remembered; the least recent is forgotten (and may burst again).
-const REMEMBERED_OBJECTS_MAX: usize = 4096;
+const CACHED_OBJECTS_MAX: usize = 4096;
 /// Events that one object may produce at once (client-go's spam filter).
 const OBJECT_BURST: f64 = 25.0;
 /// Events per second that one object may produce for long (client-go's: one in five minutes).
@@ -84,7 +84,7 @@ pub struct Counters {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Note {
+struct PendingEvent {
     regarding: ObjectReference,
     kind: Type,
     reason: String,
@@ -98,8 +98,8 @@ struct Note {
 #[derive(Clone)]
 pub struct Recorder {
     /// Notes are boxed, since an empty channel has room for 32 items and a cluster has seventy channels.
-    warnings: mpsc::Sender<Box<Note>>,
-    others: mpsc::Sender<Box<Note>>,
+    warnings: mpsc::Sender<Box<PendingEvent>>,
+    others: mpsc::Sender<Box<PendingEvent>>,
     counters: Arc<Counters>,
     instance: Arc<str>,
     clock: Clock,
@@ -117,14 +117,14 @@ impl Recorder {
     /// As [`Recorder::new`]. With a file, events outlast an outage of the API server, and a restart during it.
     #[must_use]
     pub fn with_spool(client: kube::Client, component: &str, instance: &str, file: Option<PathBuf>) -> Self {
-        let (warnings, first) = mpsc::channel(QUEUE_NOTES_MAX);
-        let (others, second) = mpsc::channel(QUEUE_NOTES_MAX);
+        let (warnings, first) = mpsc::channel(QUEUED_EVENTS_MAX);
+        let (others, second) = mpsc::channel(QUEUED_EVENTS_MAX);
         let counters = Arc::new(Counters::default());
         let writer = Writer {
             client,
             component: component.to_owned(),
-            seen: Remembered::new(REMEMBERED_NOTES_MAX),
-            rates: Remembered::new(REMEMBERED_OBJECTS_MAX),
+            seen: LruCache::new(CACHED_EVENTS_MAX),
+            rates: LruCache::new(CACHED_OBJECTS_MAX),
             counters: Arc::clone(&counters),
             spool: file.map(Spool::open),
         };
@@ -153,11 +153,11 @@ impl Recorder {
     /// Notes an event about `regarding`. Never blocks and never fails; see the module for what is
     /// dropped.
     pub fn event(&self, regarding: &ObjectReference, kind: Type, reason: &str, message: &str) {
-        let note = Note {
+        let pending = PendingEvent {
             regarding: regarding.clone(),
             kind,
             reason: reason.to_owned(),
-            message: cut(message).to_owned(),
+            message: truncate(message).to_owned(),
             at: self.clock.now(),
             instance: self.instance.to_string(),
         };
@@ -165,7 +165,7 @@ impl Recorder {
             Type::Warning => &self.warnings,
             Type::Normal => &self.others,
         };
-        if queue.try_send(Box::new(note)).is_err() {
+        if queue.try_send(Box::new(pending)).is_err() {
             self.counters.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -179,29 +179,29 @@ impl Recorder {
 
 /// What waits to be written.
 struct Queue {
-    warnings: mpsc::Receiver<Box<Note>>,
-    others: mpsc::Receiver<Box<Note>>,
+    warnings: mpsc::Receiver<Box<PendingEvent>>,
+    others: mpsc::Receiver<Box<PendingEvent>>,
 }
 
 impl Queue {
     /// The next note; `None` once there is no recorder any more.
-    async fn next(&mut self) -> Option<Note> {
+    async fn next(&mut self) -> Option<PendingEvent> {
         tokio::select! {
             biased;
-            Some(note) = self.warnings.recv() => Some(*note),
-            Some(note) = self.others.recv() => Some(*note),
+            Some(pending) = self.warnings.recv() => Some(*pending),
+            Some(pending) = self.others.recv() => Some(*pending),
             else => None,
         }
     }
 
     /// The next note, if one is there.
-    fn waiting(&mut self) -> Option<Note> {
-        self.warnings.try_recv().or_else(|_| self.others.try_recv()).ok().map(|note| *note)
+    fn try_next(&mut self) -> Option<PendingEvent> {
+        self.warnings.try_recv().or_else(|_| self.others.try_recv()).ok().map(|pending| *pending)
     }
 }
 
 /// At most [`MESSAGE_BYTES_MAX`] bytes of `message`, cut between characters.
-fn cut(message: &str) -> &str {
+fn truncate(message: &str) -> &str {
     let mut end = message.len().min(MESSAGE_BYTES_MAX);
     while !message.is_char_boundary(end) {
         end -= 1;
@@ -210,21 +210,21 @@ fn cut(message: &str) -> &str {
 }
 
 /// A map that forgets its least recently used entry beyond a size.
-struct Remembered<K, V> {
+struct LruCache<K, V> {
     entries: HashMap<K, (u64, V)>,
     clock: u64,
     capacity: usize,
 }
 
-impl<K: Clone + Eq + std::hash::Hash, V> Remembered<K, V> {
+impl<K: Clone + Eq + std::hash::Hash, V> LruCache<K, V> {
     fn new(capacity: usize) -> Self {
-        Remembered { entries: HashMap::new(), clock: 0, capacity }
+        LruCache { entries: HashMap::new(), clock: 0, capacity }
     }
 
     fn get_or_insert(&mut self, key: &K, new: impl FnOnce() -> V) -> &mut V {
         self.clock += 1;
         if !self.entries.contains_key(key) && self.entries.len() >= self.capacity {
-            self.forget_older_half();
+            self.evict_older_half();
         }
         let clock = self.clock;
         let entry = self.entries.entry(key.clone()).or_insert_with(|| (clock, new()));
@@ -233,7 +233,7 @@ impl<K: Clone + Eq + std::hash::Hash, V> Remembered<K, V> {
     }
 
     /// Half at a time, so that the cost of finding the oldest is spread over many insertions.
-    fn forget_older_half(&mut self) {
+    fn evict_older_half(&mut self) {
         let mut ages: Vec<u64> = self.entries.values().map(|(used, _)| *used).collect();
         let middle = ages.len() / 2;
         let (_, limit, _) = ages.select_nth_unstable(middle);
@@ -243,12 +243,12 @@ impl<K: Clone + Eq + std::hash::Hash, V> Remembered<K, V> {
 }
 
 /// A token bucket in seconds of the event clock.
-struct Bucket {
+struct TokenBucket {
     tokens: f64,
     filled: Timestamp,
 }
 
-impl Bucket {
+impl TokenBucket {
     fn take(&mut self, now: Timestamp) -> bool {
         let elapsed = now.duration_since(self.filled).as_secs_f64().max(0.0);
         self.tokens = (self.tokens + elapsed * OBJECT_RATE_PER_S).min(OBJECT_BURST);
@@ -262,56 +262,56 @@ impl Bucket {
 }
 
 /// Lets a burst of writes pass, and more at a steady rate.
-struct Pace {
+struct RateLimiter {
     /// When all writes so far would have happened at that rate.
     due: Instant,
 }
 
-impl Pace {
+impl RateLimiter {
     /// How many writes may happen now, at least one; waits for a group of them where there is none.
-    async fn room(&mut self) -> usize {
-        if self.free() == 0 {
+    async fn acquire(&mut self) -> usize {
+        if self.available() == 0 {
             let ahead = self.due.saturating_duration_since(Instant::now());
-            tokio::time::sleep(ahead.saturating_sub(WRITE_PAUSE * (WRITE_BURST - WRITE_GROUP))).await;
+            tokio::time::sleep(ahead.saturating_sub(WRITE_INTERVAL * (WRITE_BURST - WRITE_BATCH))).await;
         }
-        self.free().max(1)
+        self.available().max(1)
     }
 
-    fn free(&mut self) -> usize {
+    fn available(&mut self) -> usize {
         let now = Instant::now();
         self.due = self.due.max(now);
-        let ahead = (self.due - now).as_nanos().div_ceil(WRITE_PAUSE.as_nanos());
+        let ahead = (self.due - now).as_nanos().div_ceil(WRITE_INTERVAL.as_nanos());
         (WRITE_BURST as usize).saturating_sub(usize::try_from(ahead).unwrap_or(usize::MAX))
     }
 
-    fn wrote(&mut self, count: usize) {
-        self.due += WRITE_PAUSE * u32::try_from(count).unwrap_or(u32::MAX);
+    fn consume(&mut self, count: usize) {
+        self.due += WRITE_INTERVAL * u32::try_from(count).unwrap_or(u32::MAX);
     }
 }
 
 /// What makes two notes the same event.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct NoteKey {
+struct EventKey {
     object: String,
     kind: Type,
     reason: String,
     message: String,
 }
 
-impl NoteKey {
-    fn of(note: &Note) -> Self {
+impl EventKey {
+    fn of(pending: &PendingEvent) -> Self {
         Self {
-            object: object_key(&note.regarding),
-            kind: note.kind,
-            reason: note.reason.clone(),
-            message: note.message.clone(),
+            object: object_key(&pending.regarding),
+            kind: pending.kind,
+            reason: pending.reason.clone(),
+            message: pending.message.clone(),
         }
     }
 }
 
 /// The Event object that stands for a note and its repeats.
 #[derive(Clone)]
-struct Written {
+struct StoredEvent {
     name: String,
     count: i32,
 }
@@ -319,8 +319,8 @@ struct Written {
 struct Writer {
     client: kube::Client,
     component: String,
-    seen: Remembered<NoteKey, Option<Written>>,
-    rates: Remembered<String, Bucket>,
+    seen: LruCache<EventKey, Option<StoredEvent>>,
+    rates: LruCache<String, TokenBucket>,
     counters: Arc<Counters>,
     spool: Option<Spool>,
 }
@@ -330,67 +330,72 @@ struct Outage;
 
 impl Writer {
     async fn run(mut self, mut queue: Queue) {
-        let mut pace = Pace { due: Instant::now() };
-        self.empty_spool(None, &mut queue).await;
+        let mut limiter = RateLimiter { due: Instant::now() };
+        self.drain_spool(None, &mut queue).await;
         let mut next = queue.next().await;
         while next.is_some() {
-            let room = pace.room().await;
-            let mut group: Vec<(NoteKey, Note)> = Vec::new();
-            while let Some(note) = next.take() {
-                let key = NoteKey::of(&note);
+            let allowed = limiter.acquire().await;
+            let mut batch: Vec<(EventKey, PendingEvent)> = Vec::new();
+            while let Some(pending) = next.take() {
+                let key = EventKey::of(&pending);
                 // A repeat counts up what the first one makes.
-                if group.iter().any(|(known, _)| *known == key) {
-                    next = Some(note);
+                if batch.iter().any(|(existing, _)| *existing == key) {
+                    next = Some(pending);
                     break;
                 }
-                match self.admit(&note) {
-                    true => group.push((key, note)),
+                match self.admit(&pending) {
+                    true => batch.push((key, pending)),
                     false => _ = self.counters.dropped.fetch_add(1, Ordering::Relaxed),
                 }
-                if group.len() < room {
-                    next = queue.waiting();
+                if batch.len() < allowed {
+                    next = queue.try_next();
                 }
             }
-            pace.wrote(group.len());
-            self.write(group).await;
-            next = self.empty_spool(next, &mut queue).await;
+            limiter.consume(batch.len());
+            self.write(batch).await;
+            next = self.drain_spool(next, &mut queue).await;
             if next.is_none() {
                 next = queue.next().await;
             }
         }
     }
 
-    fn admit(&mut self, note: &Note) -> bool {
-        let object = object_key(&note.regarding);
-        let bucket = self.rates.get_or_insert(&object, || Bucket { tokens: OBJECT_BURST, filled: note.at });
-        bucket.take(note.at)
+    fn admit(&mut self, pending: &PendingEvent) -> bool {
+        let object = object_key(&pending.regarding);
+        let bucket =
+            self.rates.get_or_insert(&object, || TokenBucket { tokens: OBJECT_BURST, filled: pending.at });
+        bucket.take(pending.at)
     }
 
     /// Writes the spool one by one, for as long as that takes. New notes, `next` the first of them, go behind it
     /// meanwhile. Gives `next` back if there is nothing to do.
-    async fn empty_spool(&mut self, mut next: Option<Note>, queue: &mut Queue) -> Option<Note> {
+    async fn drain_spool(
+        &mut self,
+        mut next: Option<PendingEvent>,
+        queue: &mut Queue,
+    ) -> Option<PendingEvent> {
         let Some(mut spool) = self.spool.take() else { return next };
-        let mut pause = WRITE_RETRY;
+        let mut backoff = WRITE_RETRY;
         while !spool.is_empty() {
-            let new: Vec<Note> =
-                next.take().into_iter().chain(std::iter::from_fn(|| queue.waiting())).collect();
-            for note in new {
-                let is_dropped = !self.admit(&note) || spool.push(note);
+            let new: Vec<PendingEvent> =
+                next.take().into_iter().chain(std::iter::from_fn(|| queue.try_next())).collect();
+            for pending in new {
+                let is_dropped = !self.admit(&pending) || spool.push(pending);
                 self.counters.dropped.fetch_add(u64::from(is_dropped), Ordering::Relaxed);
             }
-            let Some(note) = spool.oldest() else { break };
-            let key = NoteKey::of(note);
-            let known = self.seen.get_or_insert(&key, || None).clone();
-            if let Ok(written) = self.write_one(note, known).await {
-                self.remember(&key, written);
+            let Some(pending) = spool.oldest() else { break };
+            let key = EventKey::of(pending);
+            let existing = self.seen.get_or_insert(&key, || None).clone();
+            if let Ok(written) = self.write_one(pending, existing).await {
+                self.record_result(&key, written);
                 spool.remove_oldest();
-                pause = WRITE_RETRY;
+                backoff = WRITE_RETRY;
             } else if queue.others.is_closed() {
                 break;
             } else {
                 // A new note is spooled at once, since the power may go next.
-                next = tokio::time::timeout(pause, queue.next()).await.ok().flatten();
-                pause = (pause * 2).min(SPOOL_RETRY_MAX);
+                next = tokio::time::timeout(backoff, queue.next()).await.ok().flatten();
+                backoff = (backoff * 2).min(SPOOL_RETRY_MAX);
             }
         }
         self.spool = Some(spool);
@@ -398,54 +403,59 @@ impl Writer {
     }
 
     /// Writes different notes at the same time.
-    async fn write(&mut self, group: Vec<(NoteKey, Note)>) {
-        let known: Vec<_> =
-            group.iter().map(|(key, _)| self.seen.get_or_insert(key, || None).clone()).collect();
-        let writes = group.iter().zip(known).map(|((_, note), known)| self.write_one(note, known));
+    async fn write(&mut self, batch: Vec<(EventKey, PendingEvent)>) {
+        let existing: Vec<_> =
+            batch.iter().map(|(key, _)| self.seen.get_or_insert(key, || None).clone()).collect();
+        let writes =
+            batch.iter().zip(existing).map(|((_, pending), existing)| self.write_one(pending, existing));
         let written = futures::future::join_all(writes).await;
-        for ((key, note), written) in group.into_iter().zip(written) {
+        for ((key, pending), written) in batch.into_iter().zip(written) {
             match (written, &mut self.spool) {
-                (Ok(written), _) => self.remember(&key, written),
-                (Err(Outage), Some(spool)) => _ = spool.push(note),
+                (Ok(written), _) => self.record_result(&key, written),
+                (Err(Outage), Some(spool)) => _ = spool.push(pending),
                 (Err(Outage), None) => _ = self.counters.dropped.fetch_add(1, Ordering::Relaxed),
             }
         }
     }
 
-    fn remember(&mut self, key: &NoteKey, written: Option<Written>) {
+    fn record_result(&mut self, key: &EventKey, written: Option<StoredEvent>) {
         let counter = if written.is_some() { &self.counters.written } else { &self.counters.dropped };
         counter.fetch_add(1, Ordering::Relaxed);
         *self.seen.get_or_insert(key, || None) = written;
     }
 
     /// The Event that stands for the note now; none if the API has refused it.
-    async fn write_one(&self, note: &Note, known: Option<Written>) -> Result<Option<Written>, Outage> {
+    async fn write_one(
+        &self,
+        pending: &PendingEvent,
+        existing: Option<StoredEvent>,
+    ) -> Result<Option<StoredEvent>, Outage> {
         let write = async {
-            match known {
-                Some(known) => self.count(note, known).await,
-                None => self.create(note).await,
+            match existing {
+                Some(existing) => self.increment_count(pending, existing).await,
+                None => self.create(pending).await,
             }
         };
         tokio::time::timeout(WRITE_TIMEOUT, write).await.unwrap_or(Err(Outage))
     }
 
-    async fn create(&self, note: &Note) -> Result<Option<Written>, Outage> {
-        let event = self.object(note);
+    async fn create(&self, pending: &PendingEvent) -> Result<Option<StoredEvent>, Outage> {
+        let event = self.build_event(pending);
         let Ok(json) = serde_json::to_vec(&event) else { return Ok(None) };
-        let written = Written { name: event.metadata.name.unwrap_or_default(), count: 1 };
+        let written = StoredEvent { name: event.metadata.name.unwrap_or_default(), count: 1 };
         for attempt in 1..=WRITE_TRIES_MAX {
-            match self.send(events(note).create(&PostParams::default(), json.clone())).await {
+            match self.send(events(pending).create(&PostParams::default(), json.clone())).await {
                 Ok(()) => return Ok(Some(written)),
                 // An earlier try has arrived, and its answer has not.
                 Err(kube::Error::Api(status)) if status.is_already_exists() => return Ok(Some(written)),
                 // The API has answered: saying it again would not change its mind. (A namespace
                 // that is being deleted refuses new events.)
-                Err(error) if is_refusal(&error) => {
-                    tracing::debug!(reason = %note.reason, %error, "event refused");
+                Err(error) if is_permanent(&error) => {
+                    tracing::debug!(reason = %pending.reason, %error, "event refused");
                     return Ok(None);
                 }
                 Err(error) if attempt == WRITE_TRIES_MAX => {
-                    tracing::debug!(reason = %note.reason, %error, "event not written");
+                    tracing::debug!(reason = %pending.reason, %error, "event not written");
                 }
                 Err(_) => tokio::time::sleep(WRITE_RETRY).await,
             }
@@ -453,16 +463,20 @@ impl Writer {
         Err(Outage)
     }
 
-    async fn count(&self, note: &Note, known: Written) -> Result<Option<Written>, Outage> {
-        let count = known.count.saturating_add(1);
-        let patch = Patch::Merge(json!({ "count": count, "lastTimestamp": Time(note.at) }));
-        match self.send(events(note).patch(&known.name, &PatchParams::default(), &patch)).await {
-            Ok(()) => Ok(Some(Written { name: known.name, count })),
+    async fn increment_count(
+        &self,
+        pending: &PendingEvent,
+        existing: StoredEvent,
+    ) -> Result<Option<StoredEvent>, Outage> {
+        let count = existing.count.saturating_add(1);
+        let patch = Patch::Merge(json!({ "count": count, "lastTimestamp": Time(pending.at) }));
+        match self.send(events(pending).patch(&existing.name, &PatchParams::default(), &patch)).await {
+            Ok(()) => Ok(Some(StoredEvent { name: existing.name, count })),
             // It has expired, or its namespace was emptied: begin anew.
-            Err(kube::Error::Api(status)) if status.code == 404 => self.create(note).await,
+            Err(kube::Error::Api(status)) if status.code == 404 => self.create(pending).await,
             Err(error) => {
-                tracing::debug!(reason = %note.reason, %error, "event repeat not counted");
-                if is_refusal(&error) { Ok(Some(known)) } else { Err(Outage) }
+                tracing::debug!(reason = %pending.reason, %error, "event repeat not counted");
+                if is_permanent(&error) { Ok(Some(existing)) } else { Err(Outage) }
             }
         }
     }
@@ -472,36 +486,36 @@ impl Writer {
         self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
     }
 
-    fn object(&self, note: &Note) -> Event {
-        let subject = note.regarding.name.as_deref().unwrap_or("unknown");
+    fn build_event(&self, pending: &PendingEvent) -> Event {
+        let subject = pending.regarding.name.as_deref().unwrap_or("unknown");
         // As client-go names them: the object and the time, in hexadecimal nanoseconds.
-        let name = format!("{subject}.{:x}", note.at.as_nanosecond());
+        let name = format!("{subject}.{:x}", pending.at.as_nanosecond());
         Event {
             metadata: ObjectMeta {
                 name: Some(name),
-                namespace: Some(namespace(note).to_owned()),
+                namespace: Some(namespace(pending).to_owned()),
                 ..ObjectMeta::default()
             },
-            involved_object: note.regarding.clone(),
-            reason: Some(note.reason.clone()),
-            message: Some(note.message.clone()),
-            type_: Some(note.kind.as_str().to_owned()),
+            involved_object: pending.regarding.clone(),
+            reason: Some(pending.reason.clone()),
+            message: Some(pending.message.clone()),
+            type_: Some(pending.kind.as_str().to_owned()),
             count: Some(1),
-            first_timestamp: Some(Time(note.at)),
-            last_timestamp: Some(Time(note.at)),
+            first_timestamp: Some(Time(pending.at)),
+            last_timestamp: Some(Time(pending.at)),
             source: Some(EventSource {
                 component: Some(self.component.clone()),
-                host: (!note.instance.is_empty()).then(|| note.instance.clone()),
+                host: (!pending.instance.is_empty()).then(|| pending.instance.clone()),
             }),
             reporting_component: Some(self.component.clone()),
-            reporting_instance: Some(note.instance.clone()),
+            reporting_instance: Some(pending.instance.clone()),
             ..Event::default()
         }
     }
 }
 
 /// Whether the same write would fail again.
-fn is_refusal(error: &kube::Error) -> bool {
+fn is_permanent(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) => status.code < 500 && status.code != 429,
         kube::Error::BuildRequest(_) => true,
@@ -510,13 +524,13 @@ fn is_refusal(error: &kube::Error) -> bool {
 }
 
 /// Requests to the Events of a note's namespace.
-fn events(note: &Note) -> Request {
-    Request::new(format!("/api/v1/namespaces/{}/events", namespace(note)))
+fn events(pending: &PendingEvent) -> Request {
+    Request::new(format!("/api/v1/namespaces/{}/events", namespace(pending)))
 }
 
 /// Events about cluster-scoped objects live in `default`.
-fn namespace(note: &Note) -> &str {
-    match note.regarding.namespace.as_deref() {
+fn namespace(pending: &PendingEvent) -> &str {
+    match pending.regarding.namespace.as_deref() {
         Some(namespace) if !namespace.is_empty() => namespace,
         _ => "default",
     }
@@ -541,7 +555,7 @@ mod tests {
     #[test]
     fn a_bucket_lets_a_burst_pass_and_refills_slowly() {
         let start = Timestamp::UNIX_EPOCH;
-        let mut bucket = Bucket { tokens: OBJECT_BURST, filled: start };
+        let mut bucket = TokenBucket { tokens: OBJECT_BURST, filled: start };
         let passed = (0..40).filter(|_| bucket.take(start)).count();
         assert_eq!(passed, 25);
         let later = Timestamp::from_second(301).unwrap();
@@ -552,25 +566,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_burst_is_written_at_once_and_the_rest_at_a_steady_rate() {
         let begin = Instant::now();
-        let mut pace = Pace { due: begin };
-        for room in [100, 60] {
-            assert_eq!(pace.room().await, room);
-            pace.wrote(room.min(40));
+        let mut limiter = RateLimiter { due: begin };
+        for allowed in [100, 60] {
+            assert_eq!(limiter.acquire().await, allowed);
+            limiter.consume(allowed.min(40));
         }
-        assert_eq!(pace.room().await, 20);
-        pace.wrote(20);
+        assert_eq!(limiter.acquire().await, 20);
+        limiter.consume(20);
         assert_eq!(begin.elapsed(), Duration::ZERO);
         for _ in 0..4 {
-            assert_eq!(pace.room().await, 25);
-            pace.wrote(25);
+            assert_eq!(limiter.acquire().await, 25);
+            limiter.consume(25);
         }
         assert_eq!(begin.elapsed(), Duration::from_secs(2));
     }
 
     #[tokio::test]
     async fn warnings_do_not_wait_for_the_rest() {
-        let (warnings, first) = mpsc::channel(QUEUE_NOTES_MAX);
-        let (others, second) = mpsc::channel(QUEUE_NOTES_MAX);
+        let (warnings, first) = mpsc::channel(QUEUED_EVENTS_MAX);
+        let (others, second) = mpsc::channel(QUEUED_EVENTS_MAX);
         let recorder = Recorder {
             warnings,
             others,
@@ -579,21 +593,21 @@ mod tests {
             clock: Clock::default(),
         };
         let mut queue = Queue { warnings: first, others: second };
-        for n in 0..QUEUE_NOTES_MAX + 2 {
+        for n in 0..QUEUED_EVENTS_MAX + 2 {
             recorder.event(&ObjectReference::default(), Type::Normal, "Scheduled", &n.to_string());
         }
         recorder.event(&ObjectReference::default(), Type::Warning, "FailedScheduling", "");
         assert_eq!(recorder.counters().dropped.load(Ordering::Relaxed), 2);
-        assert_eq!(queue.waiting().unwrap().reason, "FailedScheduling");
+        assert_eq!(queue.try_next().unwrap().reason, "FailedScheduling");
         assert_eq!(queue.next().await.unwrap().message, "0");
         drop(recorder);
-        while queue.waiting().is_some() {}
+        while queue.try_next().is_some() {}
         assert!(queue.next().await.is_none());
     }
 
     #[test]
     fn the_memory_is_bounded_and_keeps_the_recent() {
-        let mut memory = Remembered::new(10);
+        let mut memory = LruCache::new(10);
         for key in 0..1000 {
             *memory.get_or_insert(&key, || 0) += 1;
             assert!(memory.entries.len() <= 10);
@@ -604,8 +618,8 @@ mod tests {
     #[test]
     fn messages_are_cut_between_characters() {
         let long = "é".repeat(1000);
-        assert_eq!(cut(&long).len(), 1024);
-        assert_eq!(cut("short"), "short");
-        assert_eq!(cut(&format!("a{long}")).len(), 1023);
+        assert_eq!(truncate(&long).len(), 1024);
+        assert_eq!(truncate("short"), "short");
+        assert_eq!(truncate(&format!("a{long}")).len(), 1023);
     }
 }

@@ -35,7 +35,7 @@ const PING_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How long a server may take to begin an answer. It ends requests itself after 60 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
 
-type HttpClient = Client<Bounded<HttpsConnector<Dialer>>, Body>;
+type HttpClient = Client<TimeoutConnector<HttpsConnector<Dialer>>, Body>;
 
 /// Sends requests to the API servers of one cluster. Clones share connections.
 #[derive(Clone)]
@@ -61,7 +61,7 @@ impl Failover {
             None => Arc::new(DefaultServerNameResolver::default()),
         };
         let inner = HttpsConnector::new(dialer, tls, false, names);
-        let connector = Bounded { inner, servers: servers.clone() };
+        let connector = TimeoutConnector { inner, servers: servers.clone() };
         // Each of hyper's clients has one HTTP/2 connection to a server.
         let connections = Connections::new(move || {
             Client::builder(TokioExecutor::new())
@@ -75,7 +75,7 @@ impl Failover {
     }
 
     /// The answer of the first server that gives one.
-    async fn send(self, request: Request<Body>) -> Result<Response<Answer>, BoxError> {
+    async fn send(self, request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
         let (parts, body) = request.into_parts();
         let is_watch = parts.uri.query().is_some_and(|query| query.split('&').any(|one| one == "watch=true"));
         let mut body = Some(body);
@@ -88,17 +88,17 @@ impl Failover {
             *request.method_mut() = parts.method.clone();
             *request.uri_mut() = at_server(&parts.uri, server)?;
             *request.headers_mut() = parts.headers.clone();
-            let (client, stream) = self.connections.stream()?;
+            let (client, stream) = self.connections.acquire()?;
             match attempt(&client, request, server).await {
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
-                    unavailable = Some(Answer::wrap(response, stream, &self.servers, server, false));
+                    unavailable = Some(ResponseBody::wrap(response, stream, &self.servers, server, false));
                 }
                 Ok(response) => {
-                    self.servers.answered(server);
-                    return Ok(Answer::wrap(response, stream, &self.servers, server, is_watch));
+                    self.servers.record_success(server);
+                    return Ok(ResponseBody::wrap(response, stream, &self.servers, server, is_watch));
                 }
                 Err(failure) => {
-                    self.servers.failed(server);
+                    self.servers.record_failure(server);
                     if body.is_none() || !(failure.is_unsent || parts.method.is_safe()) {
                         return unavailable.ok_or(failure.error);
                     }
@@ -131,9 +131,9 @@ struct Failure {
 }
 
 impl Service<Request<Body>> for Failover {
-    type Response = Response<Answer>;
+    type Response = Response<ResponseBody>;
     type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Response<Answer>, BoxError>>;
+    type Future = BoxFuture<'static, Result<Response<ResponseBody>, BoxError>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
@@ -153,16 +153,16 @@ fn at_server(uri: &Uri, server: &Authority) -> Result<Uri, http::uri::InvalidUri
 }
 
 /// The body of an answer. That of a watch ends when another server is used.
-pub(crate) struct Answer {
+pub(crate) struct ResponseBody {
     body: Incoming,
     /// Its place on its connection.
     _stream: OwnedSemaphorePermit,
     servers: ApiServers,
     server: Authority,
-    term_over: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    failed_over: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
-impl Answer {
+impl ResponseBody {
     fn wrap(
         response: Response<Incoming>,
         stream: OwnedSemaphorePermit,
@@ -170,18 +170,18 @@ impl Answer {
         server: &Authority,
         is_watch: bool,
     ) -> Response<Self> {
-        let term_over = is_watch.then(|| Box::pin(servers.term(server).cancelled_owned()));
+        let failed_over = is_watch.then(|| Box::pin(servers.failover_token(server).cancelled_owned()));
         response.map(|body| Self {
             body,
             _stream: stream,
             servers: servers.clone(),
             server: server.clone(),
-            term_over,
+            failed_over,
         })
     }
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -189,7 +189,7 @@ impl http_body::Body for Answer {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if let Some(over) = &mut self.term_over
+        if let Some(over) = &mut self.failed_over
             && over.as_mut().poll(context).is_ready()
         {
             return Poll::Ready(Some(Err("another API server is used now".into())));
@@ -197,7 +197,7 @@ impl http_body::Body for Answer {
         let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(context));
         Poll::Ready(frame.map(|frame| {
             frame.map_err(|error| {
-                self.servers.failed(&self.server);
+                self.servers.record_failure(&self.server);
                 error.into()
             })
         }))
@@ -214,12 +214,12 @@ impl http_body::Body for Answer {
 
 /// Connects within the time that the list of servers allows, TLS included.
 #[derive(Clone)]
-struct Bounded<C> {
+struct TimeoutConnector<C> {
     inner: C,
     servers: ApiServers,
 }
 
-impl<C> Service<Uri> for Bounded<C>
+impl<C> Service<Uri> for TimeoutConnector<C>
 where
     C: Service<Uri, Error = BoxError>,
     C::Future: Send + 'static,

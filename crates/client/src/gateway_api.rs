@@ -18,9 +18,9 @@ use crate::driver::{Controller, Driver};
 use crate::informer::{Change, Informer, Informers, Object};
 
 /// How long a kind's first list is waited for before the server is asked whether it has the kind at all.
-const SYNC_PATIENCE: Duration = Duration::from_secs(1);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// Informers whose changes are yielded as one: more than there are.
-const CHANGES_AT_ONCE: usize = 32;
+const COALESCED_MAX: usize = 32;
 
 /// Every object that a translation reads, certificates aside. Cheap to clone.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ pub async fn is_used(client: &kube::Client, informers: &Informers) -> bool {
 }
 
 /// Waits until [`is_used`]; for ever once the informers have been shut down.
-pub async fn used(client: &kube::Client, informers: &Informers) {
+pub async fn wait_until_used(client: &kube::Client, informers: &Informers) {
     let mut gateways = changes(&informers.get::<Gateway>(), |_| true);
     if gateways.next().await.is_some() {
         let mut both = select_all([gateways, changes(&informers.get::<GatewayClass>(), |_| true)]);
@@ -69,7 +69,7 @@ pub async fn used(client: &kube::Client, informers: &Informers) {
 #[must_use]
 pub fn follow(client: kube::Client, informers: Informers) -> BoxStream<'static, GatewayApi> {
     let started = async move {
-        used(&client, &informers).await;
+        wait_until_used(&client, &informers).await;
         GatewayApi::start(&client, &informers).await
     };
     futures::stream::once(started).flat_map(|api| api.changes().map(move |()| api.clone())).boxed()
@@ -144,12 +144,12 @@ impl GatewayApi {
                 |change| !matches!(change, Change::Updated { old, new } if old.spec == new.spec),
             ),
         ]);
-        all.ready_chunks(CHANGES_AT_ONCE).map(drop).boxed()
+        all.ready_chunks(COALESCED_MAX).map(drop).boxed()
     }
 
     /// Has the driver wait for its writes of statuses to show here.
     #[must_use]
-    pub fn witness<C: Controller>(&self, driver: Driver<C>) -> Driver<C> {
+    pub fn track_writes<C: Controller>(&self, driver: Driver<C>) -> Driver<C> {
         fn reads<C: Controller, K: Object>(driver: Driver<C>, informer: &Informer<K>) -> Driver<C> {
             if informer.has_synced() { driver.reads(informer) } else { driver }
         }
@@ -196,7 +196,7 @@ pub fn changes<K: Object>(
 /// that: to take a slow list of policies for an empty one would send plain text where TLS is asked for.
 async fn synced_or_absent<K: Object>(client: &kube::Client, informer: &Informer<K>) {
     let resource = informer.resource();
-    while tokio::time::timeout(SYNC_PATIENCE, informer.synced()).await.is_err() {
+    while tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await.is_err() {
         match client.list_api_group_resources(&format!("{GROUP}/{}", resource.version)).await {
             Ok(served) if served.resources.iter().all(|it| it.name != resource.plural) => return,
             Err(kube::Error::Api(status)) if status.code == 404 => return,

@@ -41,14 +41,14 @@ impl Default for Durations {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The lease could not be renewed in time, or somebody else holds it. The work was ended.
-    #[error("{identity} no longer leads {lease}: {why}")]
+    #[error("{identity} no longer leads {lease}: {reason}")]
     Lost {
         /// The lease as `namespace/name`.
         lease: String,
         /// Who lost it.
         identity: String,
         /// What happened to the last renewal.
-        why: String,
+        reason: String,
     },
     /// The durations contradict one another.
     #[error("leader election needs retry < renew deadline < lease duration, all at least 1 s")]
@@ -72,7 +72,7 @@ struct Observed {
 }
 
 /// What one try to take or renew found.
-enum Try {
+enum Attempt {
     Leading,
     HeldBy(String),
     Failed(String),
@@ -122,7 +122,7 @@ impl Elector {
             let mut work = std::pin::pin!(work(stop.clone()));
             let lost = tokio::select! {
                 () = &mut work => None,
-                why = self.renew_until_lost() => Some(why),
+                reason = self.renew_until_lost() => Some(reason),
             };
             if lost.is_some() {
                 stop.cancel();
@@ -135,7 +135,7 @@ impl Elector {
                 self.release().await;
                 Ok(())
             }
-            Some(why) => Err(Error::Lost { lease: self.label(), identity: self.identity.clone(), why }),
+            Some(reason) => Err(Error::Lost { lease: self.label(), identity: self.identity.clone(), reason }),
         }
     }
 
@@ -171,16 +171,16 @@ impl Elector {
         loop {
             let result = tokio::select! {
                 () = shutdown.cancelled() => return false,
-                result = self.try_once() => result,
+                result = self.try_acquire_or_renew() => result,
             };
             let wait = match result {
-                Try::Leading => return true,
-                Try::HeldBy(holder) => {
+                Attempt::Leading => return true,
+                Attempt::HeldBy(holder) => {
                     tracing::debug!(lease = %self.label(), %holder, "waiting for the lease");
                     self.time_to_expiry().min(self.durations.retry)
                 }
-                Try::Failed(why) => {
-                    tracing::debug!(lease = %self.label(), %why, "could not try for the lease");
+                Attempt::Failed(reason) => {
+                    tracing::debug!(lease = %self.label(), why = %reason, "could not try for the lease");
                     self.durations.retry
                 }
             };
@@ -199,10 +199,10 @@ impl Elector {
             let deadline = Instant::now() + self.durations.renew_deadline;
             let mut why = "the API server did not answer".to_owned();
             loop {
-                match tokio::time::timeout_at(deadline, self.try_once()).await {
-                    Ok(Try::Leading) => break,
-                    Ok(Try::HeldBy(holder)) => return format!("it is held by {holder}"),
-                    Ok(Try::Failed(reason)) => why = reason,
+                match tokio::time::timeout_at(deadline, self.try_acquire_or_renew()).await {
+                    Ok(Attempt::Leading) => break,
+                    Ok(Attempt::HeldBy(holder)) => return format!("it is held by {holder}"),
+                    Ok(Attempt::Failed(reason)) => why = reason,
                     Err(_) => return why,
                 }
                 if Instant::now() + self.durations.retry >= deadline {
@@ -213,10 +213,10 @@ impl Elector {
         }
     }
 
-    async fn try_once(&mut self) -> Try {
+    async fn try_acquire_or_renew(&mut self) -> Attempt {
         let current = match self.api.get_opt(&self.name).await {
             Ok(current) => current,
-            Err(error) => return Try::Failed(error.to_string()),
+            Err(error) => return Attempt::Failed(error.to_string()),
         };
         let result = match current {
             None => self.api.create(&PostParams::default(), &self.record(None)).await,
@@ -224,7 +224,7 @@ impl Elector {
                 self.observe(&current);
                 let holder = holder(&current).to_owned();
                 if !holder.is_empty() && holder != self.identity && !self.expired() {
-                    return Try::HeldBy(holder);
+                    return Attempt::HeldBy(holder);
                 }
                 let record = self.record(Some(&current));
                 self.api.replace(&self.name, &PostParams::default(), &record).await
@@ -233,9 +233,9 @@ impl Elector {
         match result {
             Ok(lease) => {
                 self.observed = Some(Observed { lease, since: Instant::now() });
-                Try::Leading
+                Attempt::Leading
             }
-            Err(error) => Try::Failed(error.to_string()),
+            Err(error) => Attempt::Failed(error.to_string()),
         }
     }
 

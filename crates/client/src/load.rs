@@ -32,10 +32,10 @@ const WINDOW: Duration = Duration::from_secs(1);
 const RENEW_PERIOD: Duration = Duration::from_secs(REPORT_TTL.as_secs() / 3);
 /// The pause between two reports is this, plus [`PAUSE_PER_SERVICE`] for each Service in the last one. It bounds the
 /// bytes that a node writes per second.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_PER_SERVICE: Duration = Duration::from_micros(50);
+const INTERVAL_MIN: Duration = Duration::from_millis(2);
+const INTERVAL_PER_SERVICE: Duration = Duration::from_micros(50);
 /// The pause after a failed write.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A write that takes longer is given up and retried.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of a node's name in the name of a Lease, which may have 253 in all. A longer one loses its end.
@@ -229,7 +229,7 @@ impl Writer {
                 if !was_failing {
                     tracing::warn!(%error, "load cannot be reported: workloads at zero do not wake for this node");
                 }
-                sleep(RETRY_PAUSE).await;
+                sleep(RETRY_DELAY).await;
                 // The last report expires by itself.
                 if !load.is_empty() {
                     continue;
@@ -239,7 +239,7 @@ impl Writer {
                 self.written.clear();
                 return;
             }
-            sleep(PAUSE_MIN + PAUSE_PER_SERVICE * u32::try_from(load.len()).unwrap_or(u32::MAX)).await;
+            sleep(INTERVAL_MIN + INTERVAL_PER_SERVICE * u32::try_from(load.len()).unwrap_or(u32::MAX)).await;
             // Either ends the wait.
             let _ = timeout_at(window_end, shared.urgent.notified()).await;
         }
@@ -274,8 +274,8 @@ impl Writer {
             "spec": {"leaseDurationSeconds": REPORT_TTL.as_secs(), "renewTime": MicroTime(jiff::Timestamp::now())},
         });
         let (params, patch) = (PatchParams::apply(&self.component).force(), Patch::Apply(lease));
-        let answer = timeout(WRITE_TIMEOUT, self.leases.patch(&name, &params, &patch)).await;
-        answer.map_err(|error| error.to_string())?.map(drop).map_err(|error| crate::api_message(&error))
+        let response = timeout(WRITE_TIMEOUT, self.leases.patch(&name, &params, &patch)).await;
+        response.map_err(|error| error.to_string())?.map(drop).map_err(|error| crate::api_message(&error))
     }
 }
 
@@ -306,9 +306,9 @@ mod tests {
 
     /// The next report, and after how many whole seconds it came.
     async fn next(written: &mut UnboundedReceiver<String>) -> Option<(String, u64)> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let load = timeout(REPORT_TTL, written.recv()).await.ok()??;
-        Some((load, (began.elapsed() + Duration::from_millis(100)).as_secs()))
+        Some((load, (started_at.elapsed() + Duration::from_millis(100)).as_secs()))
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::wire;
 
 /// Bytes of an answer of the API or of a node that are read; a longer one is an error.
-const ANSWER_BYTES_MAX: usize = 32 << 20;
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// A list is asked for without the objects' contents.
 const METADATA_ONLY: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
@@ -20,7 +20,7 @@ const METADATA_ONLY: &str =
 /// The API server.
 pub trait ApiServer: Send + Sync {
     /// Who makes a request. 401 without credentials.
-    fn identify<'a>(&'a self, parts: &'a Parts) -> BoxFuture<'a, Result<Caller, Status>>;
+    fn authenticate<'a>(&'a self, parts: &'a Parts) -> BoxFuture<'a, Result<Caller, Status>>;
 
     /// Whether the user may make such a request of the API; 403 if not.
     fn authorize<'a>(
@@ -71,7 +71,7 @@ impl std::fmt::Debug for Credential {
 }
 
 /// Who asks nodes on behalf of users that were authorized for the answer, but may not ask nodes themselves.
-pub(crate) fn own_identity() -> UserInfo {
+pub(crate) fn console_user() -> UserInfo {
     UserInfo::new("system:console", [UserInfo::MASTERS])
 }
 
@@ -82,7 +82,7 @@ pub(crate) async fn get(api: &dyn ApiServer, user: UserInfo, path: &str) -> Resu
 
 /// Lists objects with nothing but their metadata.
 pub(crate) async fn list_metadata(api: &dyn ApiServer, path: &str) -> Result<Bytes, Status> {
-    read(api, own_identity(), Request::get(path).header(header::ACCEPT, METADATA_ONLY)).await
+    read(api, console_user(), Request::get(path).header(header::ACCEPT, METADATA_ONLY)).await
 }
 
 async fn read(api: &dyn ApiServer, user: UserInfo, request: http::request::Builder) -> Result<Bytes, Status> {
@@ -96,7 +96,7 @@ pub(crate) async fn send(
     request: Request<Body>,
 ) -> Result<Bytes, Status> {
     let (parts, body) = api.call(user, request).await.into_parts();
-    let body = wire::read(body, ANSWER_BYTES_MAX).await?;
+    let body = wire::read_body(body, RESPONSE_BYTES_MAX).await?;
     if parts.status.is_success() {
         return Ok(body);
     }

@@ -10,7 +10,7 @@ use http::header::{self, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Response, StatusCode};
 
-use crate::wire::{self, Answer, set};
+use crate::wire::{self, HandlerResult, set_header};
 
 const INDEX: &str = "index.html";
 /// The folder whose files have their hash in their names.
@@ -23,7 +23,7 @@ const CODINGS: [(&str, &str); 2] = [("br", "br"), ("gzip", "gz")];
 const POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self' data:; font-src 'self'; \
     connect-src 'self'; worker-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'";
-const ABSENT: &str = "This coracle was built without its console.\n\n\
+const NOT_BUILT_MESSAGE: &str = "This coracle was built without its console.\n\n\
     Every release has it. In a checkout, `cargo xtask ui` builds it (with Node.js and npm), and the next\n\
     `cargo build` embeds it; or serve a built one with `coracle up --console-dir ui/dist`.\n";
 
@@ -38,18 +38,18 @@ pub enum Files {
 
 impl Files {
     /// Answers a request for `path` below `/ui/`.
-    pub(crate) async fn answer(&self, parts: &Parts, path: &str) -> Answer {
+    pub(crate) async fn serve(&self, parts: &Parts, path: &str) -> HandlerResult {
         if path != INDEX
-            && is_plain(path)
+            && is_safe_path(path)
             && let Some(mut response) = self.file(parts, path).await
         {
             let is_hashed = path.starts_with(ASSETS);
-            let keep = if is_hashed { "public, max-age=31536000, immutable" } else { "no-cache" };
-            set(&mut response, header::CACHE_CONTROL, keep);
-            set(&mut response, header::CONTENT_TYPE, media_type(path));
-            set(&mut response, header::VARY, "accept-encoding");
+            let cache_control = if is_hashed { "public, max-age=31536000, immutable" } else { "no-cache" };
+            set_header(&mut response, header::CACHE_CONTROL, cache_control);
+            set_header(&mut response, header::CONTENT_TYPE, media_type(path));
+            set_header(&mut response, header::VARY, "accept-encoding");
             // Workers, and pictures that are opened by themselves, go by the policy of their own file.
-            set(&mut response, header::CONTENT_SECURITY_POLICY, POLICY);
+            set_header(&mut response, header::CONTENT_SECURITY_POLICY, POLICY);
             return Ok(response);
         }
         // A page of an older version must see that its script is gone, not get HTML in its place.
@@ -58,35 +58,35 @@ impl Files {
 
     async fn file(&self, parts: &Parts, path: &str) -> Option<Response<Body>> {
         let accepted = wire::header(parts, "accept-encoding").unwrap_or_default();
-        for (coding, ending) in CODINGS.into_iter().filter(|(coding, _)| accepts(accepted, coding)) {
-            if let Some(bytes) = self.read(&format!("{path}.{ending}")).await {
+        for (coding, extension) in CODINGS.into_iter().filter(|(coding, _)| accepts(accepted, coding)) {
+            if let Some(bytes) = self.read(&format!("{path}.{extension}")).await {
                 let mut response = Response::new(Body::from(bytes));
-                set(&mut response, header::CONTENT_ENCODING, coding);
+                set_header(&mut response, header::CONTENT_ENCODING, coding);
                 return Some(response);
             }
         }
         Some(Response::new(Body::from(self.decoded(path).await?)))
     }
 
-    async fn index(&self) -> Answer {
+    async fn index(&self) -> HandlerResult {
         let Some(page) = self.decoded(INDEX).await else {
             let text = match self {
-                Self::Embedded(_) => ABSENT.to_owned(),
+                Self::Embedded(_) => NOT_BUILT_MESSAGE.to_owned(),
                 Self::Dir(_) => format!("The folder of --console-dir has no {INDEX}.\n"),
             };
             let mut response = wire::empty(StatusCode::NOT_FOUND).map(|_| Body::from(text));
-            set(&mut response, header::CONTENT_TYPE, "text/plain; charset=utf-8");
+            set_header(&mut response, header::CONTENT_TYPE, "text/plain; charset=utf-8");
             return Ok(response);
         };
         let nonce = format!("{:032x}", rand::random::<u128>());
         let mut response = Response::new(Body::from(String::from_utf8_lossy(&page).replace(NONCE, &nonce)));
         let policy = HeaderValue::try_from(format!("{POLICY}; style-src 'self' 'nonce-{nonce}'"));
         response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy.map_err(Status::internal)?);
-        set(&mut response, header::CONTENT_TYPE, "text/html; charset=utf-8");
-        set(&mut response, header::CACHE_CONTROL, "no-store");
-        set(&mut response, header::X_FRAME_OPTIONS, "DENY");
-        set(&mut response, header::REFERRER_POLICY, "same-origin");
-        set(&mut response, HeaderName::from_static("cross-origin-opener-policy"), "same-origin");
+        set_header(&mut response, header::CONTENT_TYPE, "text/html; charset=utf-8");
+        set_header(&mut response, header::CACHE_CONTROL, "no-store");
+        set_header(&mut response, header::X_FRAME_OPTIONS, "DENY");
+        set_header(&mut response, header::REFERRER_POLICY, "same-origin");
+        set_header(&mut response, HeaderName::from_static("cross-origin-opener-policy"), "same-origin");
         Ok(response)
     }
 
@@ -110,7 +110,7 @@ impl Files {
 }
 
 /// Whether a path stays inside its folder, and names nothing hidden.
-fn is_plain(path: &str) -> bool {
+fn is_safe_path(path: &str) -> bool {
     path.split('/').all(|segment| !segment.is_empty() && !segment.starts_with('.'))
 }
 
@@ -145,9 +145,9 @@ mod tests {
 
     async fn get(files: &Files, path: &str, codings: &str) -> (http::response::Parts, Bytes) {
         let request = http::Request::get("/").header("accept-encoding", codings).body(()).unwrap();
-        let answer = files.answer(&request.into_parts().0, path).await;
+        let answer = files.serve(&request.into_parts().0, path).await;
         let (parts, body) = answer.unwrap_or_else(|status| wire::failure(&status)).into_parts();
-        (parts, wire::read(body, 1 << 20).await.unwrap())
+        (parts, wire::read_body(body, 1 << 20).await.unwrap())
     }
 
     #[tokio::test]

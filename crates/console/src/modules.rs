@@ -46,8 +46,8 @@ impl Uploads {
         // The registry would refuse too, but only after the module was read.
         api.authorize(&user, Method::PUT, &format!("{REPOSITORIES}/{namespace}/repositories/{name}")).await?;
         let uploads = format!("/v2/{repository}/blobs/uploads/");
-        let _turn = self.0.acquire().await.map_err(Status::internal)?;
-        let module = tokio::time::timeout(UPLOAD_TIMEOUT, wire::read(body, MODULE_BYTES_MAX)).await;
+        let _permit = self.0.acquire().await.map_err(Status::internal)?;
+        let module = tokio::time::timeout(UPLOAD_TIMEOUT, wire::read_body(body, MODULE_BYTES_MAX)).await;
         let module = module.map_err(|_| Status::timeout("the module did not arrive in time", 0))??;
         let described = tokio::task::spawn_blocking(move || {
             ModuleInfo::of(&module).map(|info| (info, ModuleArtifact::of(module)))
@@ -55,7 +55,7 @@ impl Uploads {
         let (info, artifact) = described
             .await
             .map_err(Status::internal)?
-            .map_err(|why| Status::bad_request(format!("this is not a WebAssembly module: {why}")))?;
+            .map_err(|error| Status::bad_request(format!("this is not a WebAssembly module: {error}")))?;
         let tag = &info.digest.to_hex()[..TAG_DIGITS];
         if !is_dry_run {
             for (digest, blob) in artifact.blobs {
@@ -70,7 +70,7 @@ impl Uploads {
 }
 
 /// The modules of a pod that the user may get.
-pub(crate) async fn of_pod(
+pub(crate) async fn pod_modules(
     api: &dyn ApiServer,
     user: UserInfo,
     namespace: &str,
@@ -79,13 +79,13 @@ pub(crate) async fn of_pod(
     let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).map_err(Status::internal);
     let pod = parse(&api::get(api, user, &format!("/api/v1/namespaces/{namespace}/pods/{name}")).await?)?;
     let kubelet = match pod["spec"]["nodeName"].as_str() {
-        Some(node) => format!("/api/v1/nodes/{}", wire::name(node)?),
+        Some(node) => format!("/api/v1/nodes/{}", wire::valid_name(node)?),
         None => return Ok(json!({"containers": []})),
     };
-    let node = parse(&api::get(api, api::own_identity(), &kubelet).await?)?;
+    let node = parse(&api::get(api, api::console_user(), &kubelet).await?)?;
     // Fake nodes have no port.
     if node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().unwrap_or(0) == 0 {
         return Ok(json!({"containers": []}));
     }
-    parse(&api::get(api, api::own_identity(), &format!("{kubelet}/proxy/modules/{namespace}/{name}")).await?)
+    parse(&api::get(api, api::console_user(), &format!("{kubelet}/proxy/modules/{namespace}/{name}")).await?)
 }

@@ -104,7 +104,11 @@ impl RelyingParty {
     }
 
     /// The ID token for a code; 401 with the issuer's reason where that refuses.
-    pub(crate) async fn token(&self, parts: &Parts, request: &TokenRequest) -> Result<String, Status> {
+    pub(crate) async fn exchange_code(
+        &self,
+        parts: &Parts,
+        request: &TokenRequest,
+    ) -> Result<String, Status> {
         check_redirect(parts, &request.redirect_uri)?;
         let mut call = Request::post(&self.provider().await?.token_endpoint);
         let mut fields = vec![
@@ -124,12 +128,13 @@ impl RelyingParty {
             }
             None => fields.push(("client_id", &self.config.client_id)),
         }
-        let (status, answer) = self.outbound.send::<Value>(call, form(&fields)).await?;
-        if let Some(token) = answer["id_token"].as_str().filter(|_| status.is_success()) {
+        let (status, response) = self.outbound.send::<Value>(call, form(&fields)).await?;
+        if let Some(token) = response["id_token"].as_str().filter(|_| status.is_success()) {
             return Ok(token.to_owned());
         }
-        let why = answer["error_description"].as_str().or(answer["error"].as_str()).unwrap_or("no ID token");
-        Err(Status::failure(401, "Unauthorized", format!("the issuer refuses: {why}")))
+        let reason =
+            response["error_description"].as_str().or(response["error"].as_str()).unwrap_or("no ID token");
+        Err(Status::failure(401, "Unauthorized", format!("the issuer refuses: {reason}")))
     }
 
     async fn provider(&self) -> Result<&Provider, Status> {
@@ -137,12 +142,12 @@ impl RelyingParty {
             let request = Request::get(&self.config.discovery_url);
             let (_, provider) = self.outbound.send::<Provider>(request, String::new()).await?;
             if provider.issuer != self.config.issuer {
-                return Err(self.outbound.failed(format_args!("it calls itself {:?}", provider.issuer)));
+                return Err(self.outbound.bad_gateway(format_args!("it calls itself {:?}", provider.issuer)));
             }
             // The page navigates to one, so it must be no `javascript:`; the other gets secrets.
             let endpoints = [&provider.authorization_endpoint, &provider.token_endpoint];
             if !endpoints.iter().all(|url| url.starts_with("https://")) {
-                return Err(self.outbound.failed("its endpoints are not https"));
+                return Err(self.outbound.bad_gateway("its endpoints are not https"));
             }
             Ok(provider)
         };

@@ -22,7 +22,7 @@ use crate::wire;
 /// How long a call may take; beyond it: 502.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of an answer; beyond it: 502.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Calls at a time; more wait, within their time.
 const CALLS_MAX: usize = 16;
 
@@ -33,13 +33,13 @@ pub(crate) struct Outbound {
     name: &'static str,
     /// Its authorities; without any, those of this machine.
     ca_pem: String,
-    turns: Semaphore,
+    permits: Semaphore,
     client: OnceCell<Client<HttpsConnector<HttpConnector>, Full<Bytes>>>,
 }
 
 impl Outbound {
     pub(crate) fn new(name: &'static str, ca_pem: String) -> Self {
-        Self { name, ca_pem, turns: Semaphore::new(CALLS_MAX), client: OnceCell::new() }
+        Self { name, ca_pem, permits: Semaphore::new(CALLS_MAX), client: OnceCell::new() }
     }
 
     /// Sends a request, with a form as its body unless that is empty; answers the status and the JSON that came.
@@ -52,27 +52,27 @@ impl Outbound {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
         let request = request.header(header::ACCEPT, "application/json").body(Full::from(form));
-        let request = request.map_err(|error| self.failed(error))?;
-        let answered = tokio::time::timeout(CALL_TIMEOUT, self.exchange(request)).await;
-        let (status, body) = answered.map_err(|error| self.failed(error))??;
+        let request = request.map_err(|error| self.bad_gateway(error))?;
+        let result = tokio::time::timeout(CALL_TIMEOUT, self.exchange(request)).await;
+        let (status, body) = result.map_err(|error| self.bad_gateway(error))??;
         let value = serde_json::from_slice(&body);
-        Ok((status, value.map_err(|error| self.failed(format_args!("it answers {status}: {error}")))?))
+        Ok((status, value.map_err(|error| self.bad_gateway(format_args!("it answers {status}: {error}")))?))
     }
 
     /// 502 in the name of the server.
-    pub(crate) fn failed(&self, why: impl std::fmt::Display) -> Status {
-        Status::failure(502, "BadGateway", format!("{}: {why}", self.name))
+    pub(crate) fn bad_gateway(&self, reason: impl std::fmt::Display) -> Status {
+        Status::failure(502, "BadGateway", format!("{}: {reason}", self.name))
     }
 
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes), Status> {
-        let _turn = self.turns.acquire().await;
+        let _permit = self.permits.acquire().await;
         let client = self.client.get_or_try_init(async || {
             let mut tls = match self.ca_pem.as_str() {
                 // Not an error where the machine has none: plain HTTP needs none.
                 "" => {
                     ClientConfig::builder().with_root_certificates(tls::system_roots()).with_no_client_auth()
                 }
-                ca_pem => tls::client_of_others(None, ca_pem).map_err(|error| self.failed(error))?,
+                ca_pem => tls::third_party_client(None, ca_pem).map_err(|error| self.bad_gateway(error))?,
             };
             tls.alpn_protocols.clear();
             let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
@@ -80,10 +80,10 @@ impl Outbound {
         });
         let response = client.await?.request(request).await.map_err(|error| {
             let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-            self.failed(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+            self.bad_gateway(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
         })?;
         let status = response.status();
-        let body = wire::read(Body::new(response.into_body()), ANSWER_BYTES_MAX).await;
-        Ok((status, body.map_err(|status| self.failed(status.message))?))
+        let body = wire::read_body(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await;
+        Ok((status, body.map_err(|status| self.bad_gateway(status.message))?))
     }
 }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::api::{ApiServer, Caller};
 use crate::sessions::Grant;
 use crate::vault::{self, Purpose, Vault};
-use crate::wire::{self, Answer, now_s};
+use crate::wire::{self, HandlerResult, now_s};
 
 /// Where sandboxed pages are.
 const PREFIX: &str = "/ui/pages/";
@@ -49,7 +49,7 @@ pub(crate) struct TicketedRequest<'a> {
 }
 
 impl<'a> TicketedRequest<'a> {
-    pub(crate) fn of(parts: &'a Parts) -> Option<Self> {
+    pub(crate) fn parse(parts: &'a Parts) -> Option<Self> {
         let host = wire::authority(parts).split(':').next().unwrap_or_default();
         if let Some(ticket) = host.strip_suffix(".localhost").filter(|label| vault::is_secret(label)) {
             return Some(Self { ticket, prefix: "" });
@@ -61,7 +61,7 @@ impl<'a> TicketedRequest<'a> {
 }
 
 /// The address of a page for a caller who may use its proxy.
-pub(crate) async fn open(
+pub(crate) async fn issue_ticket(
     api: &dyn ApiServer,
     vault: &Vault,
     caller: &Caller,
@@ -72,10 +72,11 @@ pub(crate) async fn open(
     if !matches!(resource.as_str(), "pods" | "services") {
         return Err(Status::bad_request("resource must be pods or services"));
     }
-    let (namespace, name, port) = (wire::name(namespace)?, wire::name(name)?, wire::name(port)?);
+    let (namespace, name, port) =
+        (wire::valid_name(namespace)?, wire::valid_name(name)?, wire::valid_name(port)?);
     let proxy = format!("/api/v1/namespaces/{namespace}/{resource}/{name}:{port}/proxy");
     api.authorize(&caller.user, Method::GET, &proxy).await?;
-    let grant = Grant::of(caller)?;
+    let grant = Grant::for_caller(caller)?;
     let expires = match grant {
         Grant::User { not_after_s, .. } => not_after_s.min(now_s() + TICKET_TTL_S),
         Grant::Token(_) => now_s() + TICKET_TTL_S,
@@ -98,20 +99,25 @@ fn url(parts: &Parts, ticket: &str) -> String {
 }
 
 /// Passes a request on to the port that its ticket is for.
-pub(crate) async fn answer(api: &dyn ApiServer, vault: &Vault, request: Request<Body>) -> Answer {
+pub(crate) async fn serve(api: &dyn ApiServer, vault: &Vault, request: Request<Body>) -> HandlerResult {
     let (mut parts, body) = request.into_parts();
-    let TicketedRequest { ticket, prefix } = TicketedRequest::of(&parts).ok_or_else(Status::no_such_path)?;
-    let ended = || Status::failure(410, "Gone", "this address has ended: open the port again in the console");
-    let Ticket { grant, proxy } = vault.get(Purpose::Page, ticket).await?.ok_or_else(ended)?;
+    let TicketedRequest { ticket, prefix } =
+        TicketedRequest::parse(&parts).ok_or_else(Status::no_such_path)?;
+    let expired =
+        || Status::failure(410, "Gone", "this address has ended: open the port again in the console");
+    let Ticket { grant, proxy } = vault.get(Purpose::Page, ticket).await?.ok_or_else(expired)?;
     let user = match grant {
         Grant::User { user, .. } => user,
         Grant::Token(token) => {
             let bare = Request::get(&proxy).header(header::AUTHORIZATION, format!("Bearer {token}")).body(());
-            api.identify(&bare.map_err(Status::internal)?.into_parts().0).await.map_err(|_| ended())?.user
+            api.authenticate(&bare.map_err(Status::internal)?.into_parts().0)
+                .await
+                .map_err(|_| expired())?
+                .user
         }
     };
     let rest = &parts.uri.path()[prefix.len()..];
-    if !rest.starts_with('/') || climbs(rest) {
+    if !rest.starts_with('/') || has_parent_segment(rest) {
         return Err(Status::bad_request("the path leaves the page"));
     }
     let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -126,16 +132,16 @@ pub(crate) async fn answer(api: &dyn ApiServer, vault: &Vault, request: Request<
     }
     let is_sandboxed = !prefix.is_empty();
     let mut response = api.proxy(user, prefix, Request::from_parts(parts, body)).await;
-    wire::set(&mut response, header::REFERRER_POLICY, "same-origin");
+    wire::set_header(&mut response, header::REFERRER_POLICY, "same-origin");
     if is_sandboxed {
         // To an opaque origin even its own server is another. Who knows the ticket can read all of it anyway.
-        wire::set(&mut response, header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
+        wire::set_header(&mut response, header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
     }
     Ok(response)
 }
 
 /// Whether a path has a segment `..`, however it is written.
-fn climbs(path: &str) -> bool {
+fn has_parent_segment(path: &str) -> bool {
     percent_encoding::percent_decode_str(path).decode_utf8_lossy().split('/').any(|segment| segment == "..")
 }
 
@@ -163,13 +169,17 @@ mod tests {
     fn everything_at_the_host_of_a_page_is_the_page() {
         let ticket = &vault::new_secret("ann");
         let own = parts(&format!("{ticket}.localhost:1"), "", "/ui/pages/x/");
-        assert_eq!(TicketedRequest::of(&own), Some(TicketedRequest { ticket, prefix: "" }));
+        assert_eq!(TicketedRequest::parse(&own), Some(TicketedRequest { ticket, prefix: "" }));
         let sandboxed = parts("a", "", "/ui/pages/x/y");
         assert_eq!(
-            TicketedRequest::of(&sandboxed),
+            TicketedRequest::parse(&sandboxed),
             Some(TicketedRequest { ticket: "x", prefix: "/ui/pages/x" })
         );
-        assert_eq!(TicketedRequest::of(&parts("api.localhost", "", "/api")), None);
-        assert!(climbs("/a/../b") && climbs("/%2e%2E%2fb") && !climbs("/a..b/..."));
+        assert_eq!(TicketedRequest::parse(&parts("api.localhost", "", "/api")), None);
+        assert!(
+            has_parent_segment("/a/../b")
+                && has_parent_segment("/%2e%2E%2fb")
+                && !has_parent_segment("/a..b/...")
+        );
     }
 }

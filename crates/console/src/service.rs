@@ -21,7 +21,7 @@ use crate::oidc::{Oidc, RelyingParty};
 use crate::pages::{self, TicketedRequest};
 use crate::sessions::Sessions;
 use crate::vault::Vault;
-use crate::wire::{self, Answer, name, read_json};
+use crate::wire::{self, HandlerResult, read_json, valid_name};
 
 /// What a console is configured with.
 pub struct Config {
@@ -70,47 +70,47 @@ impl Service {
         path == "/ui"
             || path.starts_with("/ui/")
             || (path == "/" && wire::header(parts, "sec-fetch-mode") == Some("navigate"))
-            || TicketedRequest::of(parts).is_some()
+            || TicketedRequest::parse(parts).is_some()
     }
 
     /// A one-time code for `user` that this master alone takes, for the address that is printed at its start.
     #[must_use]
-    pub fn first_code(&self, user: UserInfo) -> String {
-        self.sessions.first_code(user)
+    pub fn startup_code(&self, user: UserInfo) -> String {
+        self.sessions.startup_code(user)
     }
 
     /// The user of a token that the console has made; `None` for tokens of other kinds.
     #[must_use]
-    pub fn user_of<'a>(&'a self, token: &'a str) -> Option<BoxFuture<'a, Result<UserInfo, Status>>> {
-        self.sessions.user_of(token).map(|user| user.boxed())
+    pub fn authenticate<'a>(&'a self, token: &'a str) -> Option<BoxFuture<'a, Result<UserInfo, Status>>> {
+        self.sessions.authenticate(token).map(|user| user.boxed())
     }
 
     /// Answers a request that it [`Service::serves`].
-    pub fn answer(&self, api: Arc<dyn ApiServer>, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+    pub fn handle(&self, api: Arc<dyn ApiServer>, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
         // Compiled here, not in the crate that awaits it.
         Box::pin(async move {
             let (parts, body) = request.into_parts();
-            if TicketedRequest::of(&parts).is_some() {
-                let answer =
-                    pages::answer(&*api, &self.sessions.vault, Request::from_parts(parts, body)).await;
-                return answer.unwrap_or_else(|status| wire::failure(&status));
+            if TicketedRequest::parse(&parts).is_some() {
+                let result =
+                    pages::serve(&*api, &self.sessions.vault, Request::from_parts(parts, body)).await;
+                return result.unwrap_or_else(|status| wire::failure(&status));
             }
-            let answer = self.route(api, parts, body).await;
-            let mut response = answer.unwrap_or_else(|status| wire::failure(&status));
-            wire::set(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
+            let result = self.route(api, parts, body).await;
+            let mut response = result.unwrap_or_else(|status| wire::failure(&status));
+            wire::set_header(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
             response
         })
     }
 
-    async fn route(&self, api: Arc<dyn ApiServer>, parts: Parts, body: Body) -> Answer {
+    async fn route(&self, api: Arc<dyn ApiServer>, parts: Parts, body: Body) -> HandlerResult {
         let Some(path) = parts.uri.path().strip_prefix("/ui/") else {
             let mut response = wire::empty(StatusCode::FOUND);
-            wire::set(&mut response, header::LOCATION, "/ui/");
+            wire::set_header(&mut response, header::LOCATION, "/ui/");
             return Ok(response);
         };
         let Some(endpoint) = path.strip_prefix("api/") else {
             return match parts.method {
-                Method::GET | Method::HEAD => self.files.answer(&parts, path).await,
+                Method::GET | Method::HEAD => self.files.serve(&parts, path).await,
                 _ => Err(Status::method_unknown()),
             };
         };
@@ -119,7 +119,7 @@ impl Service {
             return Err(Status::failure(403, "Forbidden", "pages of other sites may not use the console"));
         }
         let oidc = || self.oidc.as_ref().ok_or_else(Status::no_such_path);
-        let answer = match (parts.method.as_str(), endpoint) {
+        let result = match (parts.method.as_str(), endpoint) {
             ("GET", "config") => json!({
                 "version": env!("CARGO_PKG_VERSION"),
                 "oidc": self.oidc.is_some(),
@@ -131,44 +131,47 @@ impl Service {
             ("POST", "oidc/authorize") => {
                 json!({"url": oidc()?.authorization_url(&parts, &read_json(body).await?).await?})
             }
-            ("POST", "oidc/token") => json!({"token": oidc()?.token(&parts, &read_json(body).await?).await?}),
-            _ => return self.authenticated(api, &parts, endpoint, body).await,
+            ("POST", "oidc/token") => {
+                json!({"token": oidc()?.exchange_code(&parts, &read_json(body).await?).await?})
+            }
+            _ => return self.route_authenticated(api, &parts, endpoint, body).await,
         };
-        Ok(wire::json(&answer))
+        Ok(wire::json(&result))
     }
 
-    async fn authenticated(
+    async fn route_authenticated(
         &self,
         api: Arc<dyn ApiServer>,
         parts: &Parts,
         endpoint: &str,
         body: Body,
-    ) -> Answer {
-        let caller = api.identify(parts).await?;
-        let answer = match (parts.method.as_str(), &endpoint.split('/').collect::<Vec<_>>()[..]) {
+    ) -> HandlerResult {
+        let caller = api.authenticate(parts).await?;
+        let result = match (parts.method.as_str(), &endpoint.split('/').collect::<Vec<_>>()[..]) {
             ("POST", ["codes"]) => {
-                let (code, expires) = self.sessions.code(&caller).await?;
+                let (code, expires) = self.sessions.issue_code(&caller).await?;
                 json!({"code": code, "expires": expires})
             }
             ("DELETE", ["session"]) => {
-                return self.sessions.end(&caller).await.map(|()| wire::empty(StatusCode::NO_CONTENT));
+                return self.sessions.revoke(&caller).await.map(|()| wire::empty(StatusCode::NO_CONTENT));
             }
-            ("GET", ["history"]) => return self.history.answer(api, &caller.user, parts).await,
+            ("GET", ["history"]) => return self.history.serve(api, &caller.user, parts).await,
             ("POST", ["pages"]) => {
-                pages::open(&*api, &self.sessions.vault, &caller, parts, &read_json(body).await?).await?
+                pages::issue_ticket(&*api, &self.sessions.vault, &caller, parts, &read_json(body).await?)
+                    .await?
             }
             ("PUT", ["namespaces", namespace, "modules", module]) => {
                 let is_dry_run = wire::parameter(parts, "dryRun").is_some();
                 self.uploads
-                    .put(&*api, caller.user, (name(namespace)?, name(module)?), body, is_dry_run)
+                    .put(&*api, caller.user, (valid_name(namespace)?, valid_name(module)?), body, is_dry_run)
                     .await?
             }
             ("GET", ["namespaces", namespace, "pods", pod, "modules"]) => {
-                modules::of_pod(&*api, caller.user, name(namespace)?, name(pod)?).await?
+                modules::pod_modules(&*api, caller.user, valid_name(namespace)?, valid_name(pod)?).await?
             }
             _ => return Err(Status::no_such_path()),
         };
-        Ok(wire::json(&answer))
+        Ok(wire::json(&result))
     }
 }
 

@@ -19,7 +19,7 @@ const TOKEN_PREFIX: &str = "coracle-console-";
 /// Seconds in which a browser has to start and use a code.
 const CODE_TTL_S: i64 = 120;
 /// Seconds in which somebody has to click on the address that was printed at the start.
-const FIRST_CODE_TTL_S: i64 = 15 * 60;
+const STARTUP_CODE_TTL_S: i64 = 15 * 60;
 /// Seconds that a session lasts at most.
 const SESSION_TTL_S: i64 = 12 * 3600;
 
@@ -33,11 +33,11 @@ pub(crate) enum Grant {
 
 impl Grant {
     /// 403 for those whose rights could be taken away without that a session would notice.
-    pub(crate) fn of(caller: &Caller) -> Result<Self, Status> {
-        let refused = |why: &str| Err(Status::failure(403, "Forbidden", why));
+    pub(crate) fn for_caller(caller: &Caller) -> Result<Self, Status> {
+        let forbidden = |message: &str| Err(Status::failure(403, "Forbidden", message));
         match &caller.credential {
-            Credential::Impersonation => refused("the console cannot be used by impersonation"),
-            _ if caller.user.in_group("system:nodes") => refused("nodes cannot use the console"),
+            Credential::Impersonation => forbidden("the console cannot be used by impersonation"),
+            _ if caller.user.in_group("system:nodes") => forbidden("nodes cannot use the console"),
             Credential::Token(token) => Ok(Self::Token(token.clone())),
             Credential::Certificate { not_after_s } => {
                 Ok(Self::User { user: caller.user.clone(), not_after_s: *not_after_s })
@@ -50,10 +50,10 @@ impl Grant {
 pub(crate) struct Sessions {
     pub(crate) vault: Vault,
     /// Kept in memory, so that starting a cluster writes nothing.
-    first: Mutex<Option<FirstCode>>,
+    startup: Mutex<Option<StartupCode>>,
 }
 
-struct FirstCode {
+struct StartupCode {
     digest: [u8; 32],
     user: UserInfo,
     expires: i64,
@@ -61,29 +61,33 @@ struct FirstCode {
 
 impl Sessions {
     pub(crate) fn new(vault: Vault) -> Self {
-        Self { vault, first: Mutex::default() }
+        Self { vault, startup: Mutex::default() }
     }
 
     /// A code for the caller, and when it ends.
-    pub(crate) async fn code(&self, caller: &Caller) -> Result<(String, i64), Status> {
+    pub(crate) async fn issue_code(&self, caller: &Caller) -> Result<(String, i64), Status> {
         let expires = now_s() + CODE_TTL_S;
-        Ok((self.vault.issue(Purpose::Code, &caller.user.name, Grant::of(caller)?, expires).await?, expires))
+        Ok((
+            self.vault.issue(Purpose::Code, &caller.user.name, Grant::for_caller(caller)?, expires).await?,
+            expires,
+        ))
     }
 
     /// A code that only this master knows.
-    pub(crate) fn first_code(&self, user: UserInfo) -> String {
+    pub(crate) fn startup_code(&self, user: UserInfo) -> String {
         let code = vault::new_secret(&user.name);
-        let (digest, expires) = (Sha256::digest(&code).into(), now_s() + FIRST_CODE_TTL_S);
-        *self.first.lock() = Some(FirstCode { digest, user, expires });
+        let (digest, expires) = (Sha256::digest(&code).into(), now_s() + STARTUP_CODE_TTL_S);
+        *self.startup.lock() = Some(StartupCode { digest, user, expires });
         code
     }
 
     /// The token for a code, once; 401 otherwise.
     pub(crate) async fn redeem(&self, code: &str) -> Result<String, Status> {
         let digest: [u8; 32] = Sha256::digest(code).into();
-        let first = self.first.lock().take_if(|first| first.digest == digest && now_s() < first.expires);
-        let grant = match first {
-            Some(first) => Some(Grant::User { user: first.user, not_after_s: i64::MAX }),
+        let startup =
+            self.startup.lock().take_if(|startup| startup.digest == digest && now_s() < startup.expires);
+        let grant = match startup {
+            Some(startup) => Some(Grant::User { user: startup.user, not_after_s: i64::MAX }),
             None => self.vault.take(Purpose::Code, code).await?,
         };
         match grant {
@@ -94,20 +98,20 @@ impl Sessions {
                 Ok(format!("{TOKEN_PREFIX}{secret}"))
             }
             None => {
-                let why = "this address was used already or is too old: `coracle ui` opens a new one";
-                Err(Status::failure(401, "Unauthorized", why))
+                let message = "this address was used already or is too old: `coracle ui` opens a new one";
+                Err(Status::failure(401, "Unauthorized", message))
             }
         }
     }
 
     /// The user of a session's token; `None` for tokens of other kinds.
-    pub(crate) fn user_of(&self, token: &str) -> Option<impl Future<Output = Result<UserInfo, Status>>> {
+    pub(crate) fn authenticate(&self, token: &str) -> Option<impl Future<Output = Result<UserInfo, Status>>> {
         let secret = token.strip_prefix(TOKEN_PREFIX)?;
         Some(async move { self.vault.get(Purpose::Session, secret).await?.ok_or_else(Status::unauthorized) })
     }
 
     /// Ends the caller's session, if its token is of one.
-    pub(crate) async fn end(&self, caller: &Caller) -> Result<(), Status> {
+    pub(crate) async fn revoke(&self, caller: &Caller) -> Result<(), Status> {
         if let Credential::Token(token) = &caller.credential
             && let Some(secret) = token.strip_prefix(TOKEN_PREFIX)
         {
@@ -130,14 +134,14 @@ mod tests {
         let ann = UserInfo::new("ann", ["team"]);
         for (left_s, user) in [(600, Some(ann.clone())), (0, None)] {
             let credential = Credential::Certificate { not_after_s: now_s() + left_s };
-            let (code, _) = sessions.code(&Caller { user: ann.clone(), credential }).await.unwrap();
+            let (code, _) = sessions.issue_code(&Caller { user: ann.clone(), credential }).await.unwrap();
             let token = sessions.redeem(&code).await.unwrap();
-            assert_eq!(sessions.user_of(&token).unwrap().await.ok(), user);
+            assert_eq!(sessions.authenticate(&token).unwrap().await.ok(), user);
         }
-        let code = sessions.first_code(ann.clone());
+        let code = sessions.startup_code(ann.clone());
         assert!(sessions.redeem(&vault::new_secret("ann")).await.is_err());
         let token = sessions.redeem(&code).await.unwrap();
-        assert_eq!(sessions.user_of(&token).unwrap().await.unwrap(), ann);
+        assert_eq!(sessions.authenticate(&token).unwrap().await.unwrap(), ann);
         assert_eq!(sessions.redeem(&code).await.unwrap_err().code, 401);
     }
 }

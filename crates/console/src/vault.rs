@@ -92,7 +92,7 @@ impl Vault {
         }
         let request = RangeRequest::new(KeyRange::Key(key(purpose, secret).into()));
         let found = self.0.range(request).await.map_err(unavailable)?;
-        Ok(found.kvs.first().and_then(|kv| open(secret, &kv.value)))
+        Ok(found.kvs.first().and_then(|kv| unseal(secret, &kv.value)))
     }
 
     /// As [`Vault::get`], and ends the secret. Of several who take it at once, one gets it.
@@ -120,7 +120,7 @@ impl Vault {
     }
 }
 
-fn open<T: DeserializeOwned>(secret: &str, sealed: &[u8]) -> Option<T> {
+fn unseal<T: DeserializeOwned>(secret: &str, sealed: &[u8]) -> Option<T> {
     let ((cipher, nonce), mut sealed) = (cipher(secret)?, sealed.to_vec());
     let entry: Entry<T> =
         serde_json::from_slice(cipher.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?).ok()?;

@@ -20,10 +20,10 @@ const JSON_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 const NAME_BYTES_MAX: usize = 253;
 
 /// The outcome of a request.
-pub(crate) type Answer = Result<Response<Body>, Status>;
+pub(crate) type HandlerResult = Result<Response<Body>, Status>;
 
 /// A whole body; 413 beyond `bytes_max`.
-pub(crate) async fn read(body: Body, bytes_max: usize) -> Result<Bytes, Status> {
+pub(crate) async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Status> {
     match Limited::new(body, bytes_max).collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
@@ -35,7 +35,7 @@ pub(crate) async fn read(body: Body, bytes_max: usize) -> Result<Bytes, Status> 
 
 /// A body of JSON.
 pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
-    let body = tokio::time::timeout(JSON_TIMEOUT, read(body, JSON_BYTES_MAX)).await;
+    let body = tokio::time::timeout(JSON_TIMEOUT, read_body(body, JSON_BYTES_MAX)).await;
     let body = body.map_err(|_| Status::timeout("the body did not arrive in time", 0))??;
     serde_json::from_slice(&body).map_err(|error| Status::bad_request(format!("the body: {error}")))
 }
@@ -43,8 +43,8 @@ pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Stat
 /// An answer that no cache keeps: some hold credentials.
 pub(crate) fn json(value: &Value) -> Response<Body> {
     let mut response = Response::new(Body::from(value.to_string()));
-    set(&mut response, header::CONTENT_TYPE, "application/json");
-    set(&mut response, header::CACHE_CONTROL, "no-store");
+    set_header(&mut response, header::CONTENT_TYPE, "application/json");
+    set_header(&mut response, header::CACHE_CONTROL, "no-store");
     response
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn empty(status: StatusCode) -> Response<Body> {
     response
 }
 
-pub(crate) fn set(response: &mut Response<Body>, name: HeaderName, value: &'static str) {
+pub(crate) fn set_header(response: &mut Response<Body>, name: HeaderName, value: &'static str) {
     response.headers_mut().insert(name, HeaderValue::from_static(value));
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn parameter<'a>(parts: &'a Parts, name: &str) -> Option<Cow<'a, str>
 }
 
 /// The name of an object, which needs no escaping in a path or in PromQL; 400 for other text.
-pub(crate) fn name(text: &str) -> Result<&str, Status> {
+pub(crate) fn valid_name(text: &str) -> Result<&str, Status> {
     let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_name = text.len() <= NAME_BYTES_MAX
         && text.bytes().next().is_some_and(is_letter)
@@ -98,9 +98,9 @@ pub(crate) fn now_s() -> i64 {
 mod tests {
     #[test]
     fn names_cannot_leave_their_place() {
-        assert!(super::name("web-0.example").is_ok());
+        assert!(super::valid_name("web-0.example").is_ok());
         for text in ["", "..", "a/b", "a%2Fb", "a\"}", "a?b", "a:80"] {
-            assert!(super::name(text).is_err(), "{text}");
+            assert!(super::valid_name(text).is_err(), "{text}");
         }
     }
 }

@@ -16,10 +16,10 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use crate::ingress::{self, BY_SECRET};
 
 /// The certificates that the objects of the Gateway API name; `None` while that is not known.
-pub(crate) type WantedCertificates = tokio::sync::watch::Receiver<Option<BTreeSet<Reference>>>;
+pub(crate) type DesiredCertificates = tokio::sync::watch::Receiver<Option<BTreeSet<Reference>>>;
 
 pub(crate) struct Copies {
-    wanted: WantedCertificates,
+    desired: DesiredCertificates,
     ingresses: Informer<Ingress>,
     classes: Informer<IngressClass>,
     secrets: Informer<Secret>,
@@ -30,13 +30,13 @@ pub(crate) struct Copies {
 pub(crate) fn driver(
     client: &kube::Client,
     informers: &Informers,
-    wanted: WantedCertificates,
+    desired: DesiredCertificates,
 ) -> Driver<Copies> {
     let (ingresses, classes) = (ingress::informer(informers), informers.get::<IngressClass>());
     let (all_secrets, config_maps) = (informers.get::<Secret>(), informers.get::<ConfigMap>());
     let namespaces = informers.get::<Namespace>();
     let controller = Copies {
-        wanted,
+        desired,
         ingresses: ingresses.clone(),
         classes: classes.clone(),
         secrets: all_secrets.clone(),
@@ -69,19 +69,19 @@ pub(crate) fn driver(
 }
 
 /// Queues what the Gateway API wants, and what it may no longer want, whenever that changes.
-pub(crate) async fn follow(
-    mut wanted: WantedCertificates,
+pub(crate) async fn watch_desired(
+    mut desired: DesiredCertificates,
     secrets: Informer<Secret>,
     queue: Queue<Reference>,
 ) {
     loop {
-        wanted.borrow_and_update().iter().flatten().for_each(|it| queue.add(it.clone()));
+        desired.borrow_and_update().iter().flatten().for_each(|it| queue.add(it.clone()));
         secrets
             .list_in(NAMESPACE)
             .iter()
             .filter_map(|copy| copies::original(copy))
             .for_each(|it| queue.add(it));
-        if wanted.changed().await.is_err() {
+        if desired.changed().await.is_err() {
             return;
         }
     }
@@ -93,8 +93,8 @@ fn reference(kind: ReferenceKind, ObjectKey { namespace, name }: ObjectKey) -> R
 
 impl Copies {
     /// A copy stays until it is known what the Gateway API wants: a new leader must not take certificates away.
-    fn is_wanted(&self, reference: &Reference, has_copy: bool) -> bool {
-        if self.wanted.borrow().as_ref().map_or(has_copy, |wanted| wanted.contains(reference)) {
+    fn is_desired(&self, reference: &Reference, has_copy: bool) -> bool {
+        if self.desired.borrow().as_ref().map_or(has_copy, |desired| desired.contains(reference)) {
             return true;
         }
         let users =
@@ -114,19 +114,19 @@ impl Controller for Copies {
 
     async fn snapshot(&self, reference: &Reference) -> Result<Option<Snapshot>, SnapshotError> {
         let copy = self.secrets.get(Some(NAMESPACE), &copies::name(reference));
-        let is_wanted = self.is_wanted(reference, copy.is_some());
-        if !is_wanted && copy.is_none() {
+        let is_referenced = self.is_desired(reference, copy.is_some());
+        if !is_referenced && copy.is_none() {
             return Ok(None);
         }
         let (namespace, name) = (Some(reference.namespace.as_str()), &reference.name);
         let material = match reference.kind {
-            ReferenceKind::Secret => self.secrets.get(namespace, name).map(|it| copies::of_secret(&it)),
+            ReferenceKind::Secret => self.secrets.get(namespace, name).map(|it| copies::secret_material(&it)),
             ReferenceKind::ConfigMap => {
-                self.config_maps.get(namespace, name).map(|it| copies::of_config_map(&it))
+                self.config_maps.get(namespace, name).map(|it| copies::config_map_material(&it))
             }
         };
         let namespace = self.namespaces.get(None, NAMESPACE);
-        Ok(Some(Snapshot { reference: reference.clone(), is_wanted, material, copy, namespace }))
+        Ok(Some(Snapshot { reference: reference.clone(), is_referenced, material, copy, namespace }))
     }
 
     fn plan(&self, snapshot: &Snapshot, _: Timestamp) -> Plan {

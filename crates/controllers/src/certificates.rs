@@ -5,7 +5,7 @@ use std::sync::Arc;
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
-use coracle_plan::controllers::certificates::{self, Signing, Snapshot};
+use coracle_plan::controllers::certificates::{self, SigningParams, Snapshot};
 use jiff::Timestamp;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
@@ -14,7 +14,7 @@ use kube::Api;
 use kube::api::PostParams;
 
 /// Signs a request (PEM) with the cluster's authority; answers the certificate or why there is none.
-pub type Signer = Arc<dyn Fn(&[u8], &Signing) -> Result<String, String> + Send + Sync>;
+pub type Signer = Arc<dyn Fn(&[u8], &SigningParams) -> Result<String, String> + Send + Sync>;
 
 pub(crate) struct Certificates {
     client: kube::Client,
@@ -28,7 +28,7 @@ pub(crate) struct Certificates {
 pub(crate) fn with_cluster_clock(signer: Signer, clock: coracle_clock::Clock) -> Signer {
     Arc::new(move |request, signing| {
         let lifetime_s = signing.lifetime_s.saturating_add_unsigned(clock.offset().as_secs());
-        signer(request, &Signing { lifetime_s, ..signing.clone() })
+        signer(request, &SigningParams { lifetime_s, ..signing.clone() })
     })
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn driver(
         .watch(&nodes, move |change, queue| {
             // A request waits for the Node that its certificate is bound to.
             if matches!(change, Change::Added(_)) {
-                let waiting = known.list().into_iter().filter(|request| certificates::is_to_sign(request));
+                let waiting = known.list().into_iter().filter(|request| certificates::needs_signing(request));
                 waiting.for_each(|request| queue.add(ObjectKey::of(&*request)));
             }
         })
@@ -54,7 +54,11 @@ pub(crate) fn driver(
 
 impl Certificates {
     /// Whether the author of a request may create this part of requests.
-    async fn may(&self, request: &CertificateSigningRequest, part: &str) -> Result<bool, SnapshotError> {
+    async fn is_authorized(
+        &self,
+        request: &CertificateSigningRequest,
+        subresource: &str,
+    ) -> Result<bool, SnapshotError> {
         let spec = &request.spec;
         let review = SubjectAccessReview {
             spec: SubjectAccessReviewSpec {
@@ -64,7 +68,7 @@ impl Certificates {
                 resource_attributes: Some(ResourceAttributes {
                     group: Some("certificates.k8s.io".to_owned()),
                     resource: Some("certificatesigningrequests".to_owned()),
-                    subresource: Some(part.to_owned()),
+                    subresource: Some(subresource.to_owned()),
                     verb: Some("create".to_owned()),
                     ..ResourceAttributes::default()
                 }),
@@ -73,10 +77,10 @@ impl Certificates {
             ..SubjectAccessReview::default()
         };
         let reviews: Api<SubjectAccessReview> = Api::all(self.client.clone());
-        let answer = reviews.create(&PostParams::default(), &review).await;
-        let answer =
-            answer.map_err(|source| SnapshotError::read("the rights of a request's author", source))?;
-        Ok(answer.status.is_some_and(|status| status.allowed))
+        let response = reviews.create(&PostParams::default(), &review).await;
+        let response =
+            response.map_err(|source| SnapshotError::read("the rights of a request's author", source))?;
+        Ok(response.status.is_some_and(|status| status.allowed))
     }
 }
 
@@ -91,14 +95,14 @@ impl Controller for Certificates {
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(request) = self.requests.get_key(key) else { return Ok(None) };
         let is_allowed = match certificates::auto_approval_subresource(&request) {
-            Some(right) => self.may(&request, right).await?,
+            Some(subresource) => self.is_authorized(&request, subresource).await?,
             None => false,
         };
         let node = certificates::node_of(&request).and_then(|name| self.nodes.get(None, &name));
         let certificate = match (&self.signer, certificates::signing(&request, node.as_deref())) {
             (None, _) | (_, Ok(None)) => None,
             (Some(signer), Ok(Some(signing))) => Some(signer(&request.spec.request.0, &signing)),
-            (Some(_), Err(why)) => Some(Err(why)),
+            (Some(_), Err(message)) => Some(Err(message)),
         };
         Ok(Some(Snapshot { request, is_allowed, node, certificate }))
     }

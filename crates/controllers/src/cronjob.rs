@@ -22,7 +22,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Cro
     let controller = CronJobs { cron_jobs: cron_jobs.clone(), jobs: jobs.clone() };
     Driver::new(client.clone(), controller)
         .watch(&cron_jobs, |change, queue| queue.add(ObjectKey::of(&**change.object())))
-        .watch(&jobs, |change, queue| owners::add_managers(change, "CronJob", queue))
+        .watch(&jobs, |change, queue| owners::enqueue_controllers(change, "CronJob", queue))
 }
 
 impl Controller for CronJobs {
@@ -35,7 +35,7 @@ impl Controller for CronJobs {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(cron_job) = self.cron_jobs.get_key(key) else { return Ok(None) };
-        let jobs = owners::managed_by(&self.jobs, object::uid(&cron_job.metadata));
+        let jobs = owners::controlled_by(&self.jobs, object::uid(&cron_job.metadata));
         Ok(Some(Snapshot { cron_job, jobs }))
     }
 

@@ -34,20 +34,20 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dae
     let (known, all) = (sets.clone(), sets.clone());
     Driver::new(client.clone(), controller)
         .watch(&sets, |change, queue| queue.add(ObjectKey::of(&**change.object())))
-        .watch(&revisions, |change, queue| owners::add_managers(change, "DaemonSet", queue))
+        .watch(&revisions, |change, queue| owners::enqueue_controllers(change, "DaemonSet", queue))
         .watch(&pods, move |change, queue| {
-            owners::add_managers(change, "DaemonSet", queue);
-            owners::add_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
+            owners::enqueue_controllers(change, "DaemonSet", queue);
+            owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
         })
         .watch(&nodes, move |change, queue| {
-            if matters(change) {
+            if affects_placement(change) {
                 all.list().iter().for_each(|set| queue.add(ObjectKey::of(&**set)));
             }
         })
 }
 
 /// Whether a change of a node may change who fits there: its heartbeats do not.
-fn matters(change: &Change<Node>) -> bool {
+fn affects_placement(change: &Change<Node>) -> bool {
     let Change::Updated { old, new } = change else { return true };
     let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
     old.metadata.labels != new.metadata.labels

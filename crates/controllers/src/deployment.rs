@@ -29,8 +29,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
     Driver::new(client.clone(), controller)
         .watch(&deployments, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&sets, move |change, queue| {
-            owners::add_managers(change, "Deployment", queue);
-            owners::add_adopters(change, &known, queue, |one| Some(&one.spec.as_ref()?.selector));
+            owners::enqueue_controllers(change, "Deployment", queue);
+            owners::enqueue_adopters(change, &known, queue, |one| Some(&one.spec.as_ref()?.selector));
         })
         .watch(&pods, move |change, queue| {
             let ended = match change {
@@ -42,13 +42,13 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
                 Change::Added(_) => false,
             };
             if ended {
-                add_recreating(&known_sets, &recreated, change.object(), queue);
+                enqueue_recreating(&known_sets, &recreated, change.object(), queue);
             }
         })
 }
 
 /// Adds the Deployment that waits for this pod's end, if there is one.
-fn add_recreating(
+fn enqueue_recreating(
     sets: &Informer<ReplicaSet>,
     deployments: &Informer<Deployment>,
     pod: &Pod,
@@ -83,8 +83,8 @@ impl Controller for Deployments {
         let recreates = strategy.and_then(|one| one.type_.as_deref()) == Some("Recreate");
         let mut pods = Vec::new();
         if recreates {
-            for set in owners::managed_by(&self.sets, uid) {
-                pods.extend(owners::managed_by(&self.pods, object::uid(&set.metadata)));
+            for set in owners::controlled_by(&self.sets, uid) {
+                pods.extend(owners::controlled_by(&self.pods, object::uid(&set.metadata)));
             }
         }
         Ok(Some(Snapshot { deployment, replica_sets, taken_names, pods }))

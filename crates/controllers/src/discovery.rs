@@ -73,8 +73,8 @@ impl Discovered {
             let number = version.version.unwrap_or_default();
             if version.freshness.as_deref() == Some("Stale") {
                 let failed = api_version(&name, &number);
-                let why = format!("stale GroupVersion discovery: {failed}");
-                self.failures.insert(failed, why);
+                let message = format!("stale GroupVersion discovery: {failed}");
+                self.failures.insert(failed, message);
                 continue;
             }
             for resource in version.resources {
@@ -86,8 +86,8 @@ impl Discovered {
     }
 
     /// Records the answer of a server that was asked for one group version.
-    fn add_list(&mut self, group: &str, version: &str, answer: Result<APIResourceList, kube::Error>) {
-        let list = match answer {
+    fn add_list(&mut self, group: &str, version: &str, response: Result<APIResourceList, kube::Error>) {
+        let list = match response {
             Ok(list) => list,
             Err(error) => {
                 self.failures.insert(api_version(group, version), error.to_string());
@@ -102,7 +102,7 @@ impl Discovered {
     }
 
     /// Keeps what was served before in versions that are unknown now.
-    pub(crate) fn keep_unknown(&mut self, before: &HashMap<(String, String), ServedResource>) {
+    pub(crate) fn retain_failed(&mut self, before: &HashMap<(String, String), ServedResource>) {
         for (key, served) in before {
             if self.failures.contains_key(&served.resource.api_version) {
                 self.served.entry(key.clone()).or_insert_with(|| served.clone());
@@ -150,13 +150,13 @@ pub(crate) async fn deletable(client: &kube::Client) -> Result<Discovered, kube:
 async fn by_group(client: &kube::Client) -> Result<Discovered, kube::Error> {
     let mut discovered = Discovered::default();
     for version in client.list_core_api_versions().await?.versions {
-        let answer = client.list_core_api_resources(&version).await;
-        discovered.add_list("", &version, answer);
+        let response = client.list_core_api_resources(&version).await;
+        discovered.add_list("", &version, response);
     }
     for group in client.list_api_groups().await?.groups {
         for version in group.versions {
-            let answer = client.list_api_group_resources(&version.group_version).await;
-            discovered.add_list(&group.name, &version.version, answer);
+            let response = client.list_api_group_resources(&version.group_version).await;
+            discovered.add_list(&group.name, &version.version, response);
         }
     }
     Ok(discovered)
@@ -209,11 +209,11 @@ mod tests {
             found.failures["tides.example.com/v1beta1"],
             "stale GroupVersion discovery: tides.example.com/v1beta1"
         );
-        found.keep_unknown(&before);
+        found.retain_failed(&before);
         assert_eq!(found.served[&key()], before[&key()]);
 
         let mut removed = discovered(&[]);
-        removed.keep_unknown(&before);
+        removed.retain_failed(&before);
         assert!(removed.served.is_empty(), "a group that is gone is not unknown");
     }
 }

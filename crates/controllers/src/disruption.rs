@@ -43,43 +43,43 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dis
         .watch(&pods, move |change, queue| {
             let versions = change.old().into_iter().chain([change.object()]);
             let labels: Vec<Option<&Labels>> = versions.map(|pod| pod.metadata.labels.as_ref()).collect();
-            add_in(&of_pods, &**change.object(), queue, |budget| {
+            enqueue_budgets(&of_pods, &**change.object(), queue, |budget| {
                 let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
                 selector.is_some_and(|wants| labels.iter().any(|labels| object::selects(wants, *labels)))
             });
         })
         .watch(&deployments, move |change, queue| {
             if resized(change, |one| one.spec.as_ref()?.replicas) {
-                add_in(&of_deployments, &**change.object(), queue, |_| true);
+                enqueue_budgets(&of_deployments, &**change.object(), queue, |_| true);
             }
         })
         .watch(&replica_sets, move |change, queue| {
-            let alone = object::controller_of(&change.object().metadata).is_none();
-            if alone && resized(change, |one| one.spec.as_ref()?.replicas) {
-                add_in(&of_replica_sets, &**change.object(), queue, |_| true);
+            let is_standalone = object::controller_of(&change.object().metadata).is_none();
+            if is_standalone && resized(change, |one| one.spec.as_ref()?.replicas) {
+                enqueue_budgets(&of_replica_sets, &**change.object(), queue, |_| true);
             }
         })
         .watch(&replication_controllers, move |change, queue| {
             if resized(change, |one| one.spec.as_ref()?.replicas) {
-                add_in(&of_replication_controllers, &**change.object(), queue, |_| true);
+                enqueue_budgets(&of_replication_controllers, &**change.object(), queue, |_| true);
             }
         })
         .watch(&stateful_sets, move |change, queue| {
             if resized(change, |one| one.spec.as_ref()?.replicas) {
-                add_in(&of_stateful_sets, &**change.object(), queue, |_| true);
+                enqueue_budgets(&of_stateful_sets, &**change.object(), queue, |_| true);
             }
         })
 }
 
 /// Adds those budgets of the object's namespace that `concerns` names.
-fn add_in<K: Object>(
+fn enqueue_budgets<K: Object>(
     budgets: &Informer<PodDisruptionBudget>,
     object: &K,
     queue: &Queue<ObjectKey>,
-    concerns: impl Fn(&PodDisruptionBudget) -> bool,
+    is_affected: impl Fn(&PodDisruptionBudget) -> bool,
 ) {
     for budget in budgets.list_in(object.meta().namespace.as_deref().unwrap_or_default()) {
-        if concerns(&budget) {
+        if is_affected(&budget) {
             queue.add(ObjectKey::of(&*budget));
         }
     }
@@ -116,8 +116,9 @@ impl Disruption {
                 if object::uid(&set.metadata) != owner.uid {
                     return None;
                 }
-                let above = object::controller_of(&set.metadata).filter(|above| above.kind == "Deployment");
-                let deployment = above.and_then(|above| self.deployments.get(namespace, &above.name));
+                let parent =
+                    object::controller_of(&set.metadata).filter(|parent| parent.kind == "Deployment");
+                let deployment = parent.and_then(|parent| self.deployments.get(namespace, &parent.name));
                 Some(match deployment {
                     Some(found) => {
                         let replicas = found.spec.as_ref().and_then(|spec| spec.replicas);

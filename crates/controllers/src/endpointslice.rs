@@ -50,7 +50,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<End
     Driver::new(client.clone(), controller)
         .reads(&nodes)
         .watch(&services, |change, queue| queue.add(ObjectKey::of(&**change.object())))
-        .watch(&pods, move |change, queue| add_services_of(&known, change, queue))
+        .watch(&pods, move |change, queue| enqueue_services(&known, change, queue))
         .watch(&slices, |change, queue| {
             if let Some(key) = service_of(change.object(), MANAGER) {
                 queue.add(key);
@@ -75,7 +75,7 @@ pub(crate) fn service_of(slice: &EndpointSlice, manager: &str) -> Option<ObjectK
 }
 
 /// Adds the Services that a changed pod answers or answered for, if the change concerns them.
-fn add_services_of(services: &Informer<Service>, change: &Change<Pod>, queue: &Queue<ObjectKey>) {
+fn enqueue_services(services: &Informer<Service>, change: &Change<Pod>, queue: &Queue<ObjectKey>) {
     if let Change::Updated { old, new } = change
         && is_same_endpoint(old, new)
     {
@@ -96,7 +96,7 @@ fn is_same_endpoint(old: &Pod, new: &Pod) -> bool {
         let status = pod.status.as_ref();
         status.map(|status| (status.pod_ip.clone(), status.pod_ips.clone()))
     };
-    let place = |pod: &Pod| {
+    let location = |pod: &Pod| {
         let spec = pod.spec.as_ref();
         spec.map(|spec| (spec.node_name.clone(), spec.hostname.clone(), spec.subdomain.clone()))
     };
@@ -106,7 +106,7 @@ fn is_same_endpoint(old: &Pod, new: &Pod) -> bool {
         && is_serving_offline(old) == is_serving_offline(new)
         && object::is_finished(old) == object::is_finished(new)
         && addresses(old) == addresses(new)
-        && place(old) == place(new)
+        && location(old) == location(new)
 }
 
 impl Controller for EndpointSlices {

@@ -4,7 +4,7 @@ use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::ephemeralvolume::{self, Snapshot};
-use coracle_plan::storage::claim::of_pod;
+use coracle_plan::storage::claim::pod_claim_names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
@@ -19,7 +19,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Eph
     let controller = EphemeralVolumes { pods: pods.clone(), claims: claims.clone() };
     Driver::new(client.clone(), controller)
         .watch(&pods, |change, queue| {
-            if ephemeralvolume::concerns(change.object()) {
+            if ephemeralvolume::has_ephemeral_volumes(change.object()) {
                 queue.add(ObjectKey::of(&**change.object()));
             }
         })
@@ -48,7 +48,8 @@ impl Controller for EphemeralVolumes {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(pod) = self.pods.get_key(key) else { return Ok(None) };
-        let claims = of_pod(&pod).filter_map(|name| self.claims.get(key.namespace(), &name)).collect();
+        let claims =
+            pod_claim_names(&pod).filter_map(|name| self.claims.get(key.namespace(), &name)).collect();
         Ok(Some(Snapshot { pod, claims }))
     }
 

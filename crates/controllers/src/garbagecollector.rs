@@ -11,7 +11,9 @@ use coracle_client::events::{Recorder, Type};
 use coracle_client::informer::OwnershipMetadata;
 use coracle_client::{Change, Informer};
 use coracle_plan::action::Kind;
-use coracle_plan::controllers::garbagecollector::{self, Absent, Answers, Decision, Graph, Observed};
+use coracle_plan::controllers::garbagecollector::{
+    self, AbsentOwner, Decision, Graph, Observed, OwnerLookups,
+};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
@@ -30,14 +32,14 @@ const WORKERS: usize = 8;
 /// The pause before the first watch: nothing of a cluster's start waits for this controller.
 const START_DELAY: Duration = Duration::from_millis(500);
 /// How long definitions have to be quiet before kinds are discovered anew.
-const DISCOVERY_PAUSE: Duration = Duration::from_secs(1);
+const DISCOVERY_DELAY: Duration = Duration::from_secs(1);
 /// How soon groups that are unknown are asked for again, unless their APIServices change before
 /// (kube-controller-manager's period of discovery).
-const REDISCOVERY: Duration = Duration::from_secs(30);
+const REDISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 /// The pause after a failed discovery, and after a failed watch.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the workers wait for every kind's first list; owners unknown then are asked for.
-const SYNC_MAX: Duration = Duration::from_secs(30);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Absent owners that are remembered; beyond it all are forgotten and asked for again.
 const ABSENT_MAX: usize = 10_000;
 
@@ -56,7 +58,7 @@ struct Shared {
 struct CollectorState {
     graph: Graph,
     /// Owners that are gone; a uid never comes back.
-    absent: HashSet<Absent>,
+    absent: HashSet<AbsentOwner>,
     /// Served kinds by group and kind.
     served: HashMap<(String, String), ServedResource>,
 }
@@ -79,13 +81,13 @@ pub(crate) async fn run(client: kube::Client, pods: Informer<Pod>, shutdown: Can
     });
     let mut tasks = JoinSet::new();
     let (first, synced) = oneshot::channel();
-    tasks.spawn(follow_kinds(Arc::clone(&shared), first));
+    tasks.spawn(sync_watches(Arc::clone(&shared), first));
     tokio::select! {
         () = shutdown.cancelled() => {}
-        _ = tokio::time::timeout(SYNC_MAX, synced) => {}
+        _ = tokio::time::timeout(SYNC_TIMEOUT, synced) => {}
     }
     for _ in 0..WORKERS {
-        tasks.spawn(work(Arc::clone(&shared)));
+        tasks.spawn(run_worker(Arc::clone(&shared)));
     }
     shutdown.cancelled().await;
     shared.queue.close();
@@ -93,7 +95,7 @@ pub(crate) async fn run(client: kube::Client, pods: Informer<Pod>, shutdown: Can
 }
 
 /// Keeps one watch per served kind; tells `first` when the first ones have listed everything.
-async fn follow_kinds(shared: Arc<Shared>, first: oneshot::Sender<()>) {
+async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
     let mut first = Some(first);
     let mut watches: HashMap<(String, String), tokio::task::JoinHandle<()>> = HashMap::new();
     let mut tasks = Watches(Vec::new());
@@ -102,11 +104,11 @@ async fn follow_kinds(shared: Arc<Shared>, first: oneshot::Sender<()>) {
             Ok(discovered) => discovered,
             Err(error) => {
                 tracing::warn!(%error, "kinds could not be discovered, trying again");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
         };
-        discovered.keep_unknown(&shared.state.lock().served);
+        discovered.retain_failed(&shared.state.lock().served);
         let served: HashMap<(String, String), ServedResource> = discovered.served.into_iter().collect();
         let is_watched = |one: &ServedResource| one.watchable && one.resource.plural != "events";
         watches.retain(|key, watch| {
@@ -121,9 +123,9 @@ async fn follow_kinds(shared: Arc<Shared>, first: oneshot::Sender<()>) {
             if !watches.contains_key(key) {
                 let (listed, wait) = oneshot::channel();
                 let watch = if one.resource == *shared.pods.resource() {
-                    tokio::spawn(follow_pods(Arc::clone(&shared), listed))
+                    tokio::spawn(watch_pods(Arc::clone(&shared), listed))
                 } else {
-                    tokio::spawn(follow(Arc::clone(&shared), one.clone(), listed))
+                    tokio::spawn(watch_kind(Arc::clone(&shared), one.clone(), listed))
                 };
                 tasks.0.push(watch.abort_handle());
                 watches.insert(key.clone(), watch);
@@ -141,9 +143,9 @@ async fn follow_kinds(shared: Arc<Shared>, first: oneshot::Sender<()>) {
         } else {
             tracing::debug!(failures = ?discovered.failures, "some groups are unknown");
             // Either way it is time to look.
-            let _ = tokio::time::timeout(REDISCOVERY, shared.rediscover.notified()).await;
+            let _ = tokio::time::timeout(REDISCOVERY_PERIOD, shared.rediscover.notified()).await;
         }
-        tokio::time::sleep(DISCOVERY_PAUSE).await;
+        tokio::time::sleep(DISCOVERY_DELAY).await;
     }
 }
 
@@ -159,7 +161,7 @@ impl Drop for Watches {
 }
 
 /// Feeds the graph with one kind's objects.
-async fn follow(shared: Arc<Shared>, served: ServedResource, listed: oneshot::Sender<()>) {
+async fn watch_kind(shared: Arc<Shared>, served: ServedResource, listed: oneshot::Sender<()>) {
     let kind = Arc::new(served.kind());
     let defines_kinds = matches!(&*kind.plural, "customresourcedefinitions" | "apiservices");
     let api = Api::<OwnershipMetadata>::all_with(shared.client.clone(), &served.resource);
@@ -202,7 +204,7 @@ async fn follow(shared: Arc<Shared>, served: ServedResource, listed: oneshot::Se
             }
             Err(error) => {
                 tracing::debug!(plural = %kind.plural, %error, "metadata watch failed");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
         }
@@ -213,7 +215,7 @@ async fn follow(shared: Arc<Shared>, served: ServedResource, listed: oneshot::Se
 }
 
 /// Feeds the graph with pods.
-async fn follow_pods(shared: Arc<Shared>, listed: oneshot::Sender<()>) {
+async fn watch_pods(shared: Arc<Shared>, listed: oneshot::Sender<()>) {
     let kind = Arc::new(Kind::of::<Pod>());
     shared.pods.synced().await;
     let mut changes = shared.pods.subscribe();
@@ -227,12 +229,12 @@ async fn follow_pods(shared: Arc<Shared>, listed: oneshot::Sender<()>) {
     }
 }
 
-async fn work(shared: Arc<Shared>) {
+async fn run_worker(shared: Arc<Shared>) {
     while let Some(uid) = shared.queue.next().await {
         if shared.process(&uid).await {
             shared.queue.forget(&uid);
         } else {
-            shared.queue.add_failed(uid.clone(), BACKOFF_MAX);
+            shared.queue.add_rate_limited(uid.clone(), BACKOFF_MAX);
         }
         shared.queue.done(&uid);
     }
@@ -255,19 +257,19 @@ impl Shared {
 
     /// Records an object as it is now.
     fn observe(&self, kind: &Arc<Kind>, meta: &ObjectMeta) {
-        let Observed { look, misplaced } = self.state.lock().graph.observe(kind, meta);
-        for (dependent, owner) in misplaced {
+        let Observed { enqueue: affected, cross_namespace } = self.state.lock().graph.observe(kind, meta);
+        for (dependent, owner) in cross_namespace {
             let message = garbagecollector::invalid_namespace(&dependent, &owner);
             self.recorder.event(&dependent, Type::Warning, "OwnerRefInvalidNamespace", &message);
         }
-        self.enqueue(look);
+        self.enqueue(affected);
     }
 
     /// Records that an object is gone. Its dependents ask for it, unless it is known who it was.
-    fn forget(&self, uid: &str, was: Option<(&Kind, &ObjectMeta)>) {
+    fn forget(&self, uid: &str, last_state: Option<(&Kind, &ObjectMeta)>) {
         let mut state = self.state.lock();
-        if let Some((kind, meta)) = was.filter(|_| state.graph.has_dependents(uid)) {
-            state.mark_absent(Absent {
+        if let Some((kind, meta)) = last_state.filter(|_| state.graph.has_dependents(uid)) {
+            state.mark_absent(AbsentOwner {
                 api_version: kind.api_version(),
                 kind: kind.kind.to_string(),
                 name: meta.name.clone().unwrap_or_default(),
@@ -275,9 +277,9 @@ impl Shared {
                 namespace: meta.namespace.clone(),
             });
         }
-        let look = state.graph.forget(uid);
+        let affected = state.graph.forget(uid);
         drop(state);
-        self.enqueue(look);
+        self.enqueue(affected);
     }
 
     /// Looks at one object; false if it has to be tried again.
@@ -289,13 +291,13 @@ impl Shared {
         };
         let mut present = HashSet::new();
         for owner in unknown {
-            match self.ask_for(&owner, namespace.as_deref()).await {
+            match self.look_up_owner(&owner, namespace.as_deref()).await {
                 Ok(OwnerLookup::Absent(absent)) => self.state.lock().mark_absent(absent),
                 Ok(OwnerLookup::Present) => {
                     present.insert(owner.uid);
                 }
                 // No look will ever find it.
-                Ok(OwnerLookup::Unreachable) => return true,
+                Ok(OwnerLookup::InvalidScope) => return true,
                 Ok(OwnerLookup::Unserved) => return false,
                 Err(error) => {
                     tracing::debug!(owner = %owner.name, %error, "owner could not be asked for");
@@ -305,12 +307,12 @@ impl Shared {
         }
         // One that the graph has not seen may go before it does, and the graph would not notice: look again.
         let knows_owners = present.is_empty();
-        let Decision { plan, also } = {
+        let Decision { plan, enqueue } = {
             let state = self.state.lock();
-            let answers = Answers { absent: &state.absent, present: &present };
+            let answers = OwnerLookups { absent: &state.absent, present: &present };
             garbagecollector::plan(&state.graph, uid, answers)
         };
-        self.enqueue(also);
+        self.enqueue(enqueue);
         if plan.actions.is_empty() {
             return knows_owners;
         }
@@ -318,7 +320,7 @@ impl Shared {
         let outcome = self.executor.apply(plan.actions).await;
         match outcome.failure {
             None => true,
-            Some(failure) if is_gone(&failure) => true,
+            Some(failure) if is_not_found(&failure) => true,
             Some(failure) => {
                 tracing::debug!(error = %failure, why = %failure.message(), "trying again");
                 false
@@ -328,7 +330,7 @@ impl Shared {
 
     /// Asks the API server for an owner, in the version that the reference names: an object of another is not
     /// known to be the same.
-    async fn ask_for(
+    async fn look_up_owner(
         &self,
         owner: &OwnerReference,
         namespace: Option<&str>,
@@ -343,16 +345,16 @@ impl Shared {
         let namespace = namespace.filter(|_| served.namespaced);
         let api: Api<DynamicObject> = match namespace {
             Some(namespace) => Api::namespaced_with(client, namespace, &served.resource),
-            None if served.namespaced => return Ok(OwnerLookup::Unreachable),
+            None if served.namespaced => return Ok(OwnerLookup::InvalidScope),
             None => Api::all_with(client, &served.resource),
         };
         match api.get_metadata(&owner.name).await {
             Ok(found) if found.metadata.uid.as_deref() == Some(owner.uid.as_str()) => {
                 Ok(OwnerLookup::Present)
             }
-            Ok(_) => Ok(OwnerLookup::Absent(Absent::of(owner, namespace))),
-            Err(error) if denies(&error, &owner.name) => {
-                Ok(OwnerLookup::Absent(Absent::of(owner, namespace)))
+            Ok(_) => Ok(OwnerLookup::Absent(AbsentOwner::of(owner, namespace))),
+            Err(error) if is_object_not_found(&error, &owner.name) => {
+                Ok(OwnerLookup::Absent(AbsentOwner::of(owner, namespace)))
             }
             Err(error) => Err(error),
         }
@@ -364,27 +366,27 @@ enum OwnerLookup {
     /// It is there.
     Present,
     /// It is not.
-    Absent(Absent),
+    Absent(AbsentOwner),
     /// Its kind is namespaced, and the dependent is not.
-    Unreachable,
+    InvalidScope,
     /// Its kind is not served, or not now.
     Unserved,
 }
 
 /// Whether the API server says that there is no such object. It also answers 404 where the whole kind has
 /// just gone, and then nothing is known about the object.
-fn denies(error: &kube::Error, name: &str) -> bool {
+fn is_object_not_found(error: &kube::Error, name: &str) -> bool {
     let kube::Error::Api(status) = error else { return false };
     status.code == 404 && status.details.as_ref().is_some_and(|details| details.name == name)
 }
 
 /// Whether what was to be changed is no longer there.
-fn is_gone(failure: &coracle_client::driver::Failure) -> bool {
+fn is_not_found(failure: &coracle_client::driver::Failure) -> bool {
     matches!(&*failure.source, kube::Error::Api(status) if status.code == 404)
 }
 
 impl CollectorState {
-    fn mark_absent(&mut self, owner: Absent) {
+    fn mark_absent(&mut self, owner: AbsentOwner) {
         if self.absent.len() >= ABSENT_MAX {
             self.absent.clear();
         }

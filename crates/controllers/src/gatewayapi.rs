@@ -38,7 +38,7 @@ pub(crate) struct Stages {
     pub(crate) client: kube::Client,
     pub(crate) informers: Informers,
     /// The certificates that the objects need; `None` while that is not known.
-    pub(crate) wanted: watch::Sender<Option<BTreeSet<Reference>>>,
+    pub(crate) desired: watch::Sender<Option<BTreeSet<Reference>>>,
     /// Cancelled once there is a gateway, and installing has been tried. Watching the kinds earlier would only fail.
     pub(crate) installed: CancellationToken,
     pub(crate) handle: crate::Handle,
@@ -58,22 +58,22 @@ impl Stages {
     async fn install_with_first_gateway(&self) {
         let nodes = self.informers.get::<Node>();
         nodes.synced().await;
-        let gateways = nodes.only(has_gateway);
+        let gateways = nodes.filtered(has_gateway);
         if gateways.is_empty() {
-            self.wanted.send_replace(Some(BTreeSet::new()));
+            self.desired.send_replace(Some(BTreeSet::new()));
             gateways.subscribe().next().await;
         }
-        let mut pause = INSTALL_RETRY_MIN;
+        let mut backoff = INSTALL_RETRY_MIN;
         loop {
             let outcome = self.install().await;
             self.installed.cancel();
             let Err(error) = outcome else { return };
             // The first tries may come before a new definition is served.
-            if pause > Duration::from_secs(1) {
+            if backoff > Duration::from_secs(1) {
                 tracing::warn!(%error, "the Gateway API is not installed, trying again");
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(BACKOFF_MAX);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
@@ -107,8 +107,8 @@ impl Stages {
     async fn run_statuses(&self) {
         let (client, informers) = (&self.client, &self.informers);
         if !gateway_api::is_used(client, informers).await {
-            self.wanted.send_replace(Some(BTreeSet::new()));
-            gateway_api::used(client, informers).await;
+            self.desired.send_replace(Some(BTreeSet::new()));
+            gateway_api::wait_until_used(client, informers).await;
         }
         let (copies, nodes) = (informers.get_in::<Secret>(NAMESPACE), informers.get::<Node>());
         copies.synced().await;
@@ -119,10 +119,10 @@ impl Stages {
             api: api.clone(),
             nodes,
             copies,
-            verdicts: Mutex::default(),
-            wanted: self.wanted.clone(),
+            validity: Mutex::default(),
+            desired: self.desired.clone(),
         };
-        let driver = api.witness(Driver::new(client.clone(), controller));
+        let driver = api.track_writes(Driver::new(client.clone(), controller));
         let queue = driver.queue();
         let follow = async {
             while wakes.next().await.is_some() {
@@ -149,7 +149,7 @@ impl Controller for Classes {
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Self::Snapshot>, SnapshotError> {
-        Ok(self.0.get_key(key).and_then(|class| status::of_class(&class)).map(|patch| [patch]))
+        Ok(self.0.get_key(key).and_then(|class| status::class_patch(&class)).map(|patch| [patch]))
     }
 
     fn plan(&self, patches: &Self::Snapshot, now: Timestamp) -> Plan {
@@ -162,26 +162,26 @@ struct Statuses {
     nodes: Informer<Node>,
     copies: Informer<Secret>,
     /// Those of the last translation: checking a key takes longer than all the rest of one.
-    verdicts: Mutex<Verdicts>,
-    wanted: watch::Sender<Option<BTreeSet<Reference>>>,
+    validity: Mutex<ValidityCache>,
+    desired: watch::Sender<Option<BTreeSet<Reference>>>,
 }
 
 /// Whether copies are valid, by their resourceVersions.
-type Verdicts = HashMap<(Option<String>, Purpose), bool>;
+type ValidityCache = HashMap<(Option<String>, Purpose), bool>;
 
 impl Statuses {
     fn translate<'a>(&self, objects: &'a Objects) -> Translation<'a> {
-        let earlier = std::mem::take(&mut *self.verdicts.lock());
+        let earlier = std::mem::take(&mut *self.validity.lock());
         Translation::new(objects, &self.api, &|reference, purpose| {
             let copy = self.copies.get(Some(NAMESPACE), &copies::name(reference))?;
             let key = (copy.metadata.resource_version.clone(), purpose);
-            let known = earlier.get(&key).copied();
+            let cached = earlier.get(&key).copied();
             Some(
                 *self
-                    .verdicts
+                    .validity
                     .lock()
                     .entry(key)
-                    .or_insert_with(|| known.unwrap_or_else(|| is_valid(&copy, purpose))),
+                    .or_insert_with(|| cached.unwrap_or_else(|| is_valid(&copy, purpose))),
             )
         })
     }
@@ -189,7 +189,7 @@ impl Statuses {
 
 /// Reads a copy as gateways do.
 fn is_valid(copy: &Secret, purpose: Purpose) -> bool {
-    let material = copies::of_secret(copy);
+    let material = copies::secret_material(copy);
     let pem =
         |key| material.get(key).map(|pem| String::from_utf8_lossy(&pem.0).into_owned()).unwrap_or_default();
     match purpose {
@@ -212,11 +212,11 @@ impl Controller for Statuses {
     async fn snapshot(&self, _: &Self::Key) -> Result<Option<Self::Snapshot>, SnapshotError> {
         let objects = self.api.objects();
         let translation = self.translate(&objects);
-        if self.wanted.borrow().as_ref() != Some(translation.certificates()) {
-            self.wanted.send_replace(Some(translation.certificates().clone()));
+        if self.desired.borrow().as_ref() != Some(translation.certificates()) {
+            self.desired.send_replace(Some(translation.certificates().clone()));
         }
         let nodes: Vec<_> = self.nodes.list().iter().filter_map(|node| GatewayNode::of(node)).collect();
-        Ok(Some(status::of_objects(&translation, &nodes)))
+        Ok(Some(status::object_patches(&translation, &nodes)))
     }
 
     fn plan(&self, patches: &Self::Snapshot, now: Timestamp) -> Plan {

@@ -29,7 +29,7 @@ pub(crate) struct Autoscaling {
     client: kube::Client,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
-    past: Mutex<HashMap<ObjectKey, ScaleHistory>>,
+    histories: Mutex<HashMap<ObjectKey, ScaleHistory>>,
 }
 
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Autoscaling> {
@@ -39,7 +39,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Aut
         client: client.clone(),
         autoscalers: autoscalers.clone(),
         pods: pods.clone(),
-        past: Mutex::default(),
+        histories: Mutex::default(),
     };
     Driver::new(client.clone(), controller)
         .watch(&autoscalers, |change, queue| match change {
@@ -57,11 +57,11 @@ impl Autoscaling {
         self.client.request(request).await.map_err(|error| api_message(&error))
     }
 
-    async fn kind(&self, api_version: Option<&str>, kind: &str) -> Result<Kind, String> {
+    async fn resolve_kind(&self, api_version: Option<&str>, kind: &str) -> Result<Kind, String> {
         let api_version = api_version.unwrap_or("v1");
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        let wanted = GroupVersionKind::gvk(group, version, kind);
-        let found = pinned_kind(&self.client, &wanted).await.map_err(|error| match &error {
+        let gvk = GroupVersionKind::gvk(group, version, kind);
+        let found = pinned_kind(&self.client, &gvk).await.map_err(|error| match &error {
             kube::Error::Api(status) if status.code != 404 => api_message(&error),
             _ => format!("no matches for kind {kind:?} in version {api_version:?}"),
         });
@@ -70,29 +70,34 @@ impl Autoscaling {
 
     async fn workload(&self, autoscaler: &HorizontalPodAutoscaler) -> Result<Workload, String> {
         let target = &autoscaler.spec.scale_target_ref;
-        let kind = self.kind(target.api_version.as_deref(), &target.kind).await?;
+        let kind = self.resolve_kind(target.api_version.as_deref(), &target.kind).await?;
         let namespace = autoscaler.metadata.namespace.as_deref();
         let scale: Scale = self.get(&path(&kind, namespace, Some(&target.name), Some("scale"))).await?;
         Ok(Workload { kind, scale })
     }
 
     /// What the metrics APIs say of one metric.
-    async fn measure(&self, metric: &MetricSpec, namespace: &str, selector: &str) -> Result<Value, String> {
+    async fn fetch_metric(
+        &self,
+        metric: &MetricSpec,
+        namespace: &str,
+        selector: &str,
+    ) -> Result<Value, String> {
         let pods = format!("labelSelector={}", encoded(selector));
         let path = if metric.resource.is_some() || metric.container_resource.is_some() {
             format!("{POD_METRICS}/namespaces/{namespace}/pods?{pods}")
         } else if let Some(source) = &metric.pods {
-            let (name, of) = (&source.metric.name, selected(&source.metric, "metricLabelSelector"));
+            let (name, of) = (&source.metric.name, selector_param(&source.metric, "metricLabelSelector"));
             format!("{CUSTOM_METRICS}/namespaces/{namespace}/pods/*/{name}?{pods}&{of}")
         } else if let Some(source) = &metric.object {
             let object = &source.described_object;
-            let kind = self.kind(object.api_version.as_deref(), &object.kind).await?;
+            let kind = self.resolve_kind(object.api_version.as_deref(), &object.kind).await?;
             let dot = if kind.group.is_empty() { "" } else { "." };
             let (plural, group, object) = (&kind.plural, &kind.group, &object.name);
-            let (name, of) = (&source.metric.name, selected(&source.metric, "metricLabelSelector"));
+            let (name, of) = (&source.metric.name, selector_param(&source.metric, "metricLabelSelector"));
             format!("{CUSTOM_METRICS}/namespaces/{namespace}/{plural}{dot}{group}/{object}/{name}?{of}")
         } else if let Some(source) = &metric.external {
-            let (name, of) = (&source.metric.name, selected(&source.metric, "labelSelector"));
+            let (name, of) = (&source.metric.name, selector_param(&source.metric, "labelSelector"));
             format!("{EXTERNAL_METRICS}/namespaces/{namespace}/{name}?{of}")
         } else {
             return Ok(Value::Null);
@@ -106,7 +111,7 @@ fn encoded(text: &str) -> impl std::fmt::Display + '_ {
 }
 
 /// The selector of a metric as a parameter of this name.
-fn selected(metric: &MetricIdentifier, parameter: &str) -> String {
+fn selector_param(metric: &MetricIdentifier, parameter: &str) -> String {
     let selector = metric.selector.as_ref().and_then(|selector| serde_json::to_value(selector).ok());
     let selector = selector.and_then(|selector| LabelSelector::from_json(&selector).ok());
     let text = selector.map(|selector| selector.to_string()).unwrap_or_default();
@@ -123,7 +128,7 @@ impl Controller for Autoscaling {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(autoscaler) = self.autoscalers.get_key(key) else {
-            self.past.lock().remove(key);
+            self.histories.lock().remove(key);
             return Ok(None);
         };
         let workload = self.workload(&autoscaler).await;
@@ -135,28 +140,29 @@ impl Controller for Autoscaling {
             let labels = pod.metadata.labels.as_ref();
             !text.is_empty() && selector.matches_with(|label| labels?.get(label).map(String::as_str))
         });
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let metrics = autoscaler.spec.metrics.as_deref().unwrap_or_default();
         for metric in metrics.iter().filter(|_| !text.is_empty()) {
-            answers.push(self.measure(metric, &key.namespace, &text).await);
+            responses.push(self.fetch_metric(metric, &key.namespace, &text).await);
         }
-        let past = self.past.lock().get(key).cloned().unwrap_or_default();
-        Ok(Some(Snapshot { autoscaler, workload, pods, answers, past }))
+        let history = self.histories.lock().get(key).cloned().unwrap_or_default();
+        Ok(Some(Snapshot { autoscaler, workload, pods, responses, history }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
-        let Decision { plan, past } = horizontalpodautoscaler::plan(snapshot, now);
+        let Decision { plan, history } = horizontalpodautoscaler::plan(snapshot, now);
         let key = ObjectKey {
             namespace: snapshot.autoscaler.metadata.namespace.clone().unwrap_or_default(),
             name: object::name(&snapshot.autoscaler.metadata).to_owned(),
         };
-        self.past.lock().insert(key, past);
+        self.histories.lock().insert(key, history);
         plan
     }
 
-    fn settled(&self, key: &ObjectKey, outcome: &Outcome) {
-        if let Some(past) = self.past.lock().get_mut(key) {
-            past.settled(outcome.written, outcome.failure.as_ref().map(|failure| failure.message()));
+    fn on_outcome(&self, key: &ObjectKey, outcome: &Outcome) {
+        if let Some(history) = self.histories.lock().get_mut(key) {
+            history
+                .record_outcome(outcome.written, outcome.failure.as_ref().map(|failure| failure.message()));
         }
     }
 }

@@ -47,7 +47,7 @@ pub(crate) fn informer(informers: &Informers) -> Informer<Ingress> {
     ingresses.add_index(BY_SECRET, |ingress| {
         secrets(ingress).map(|it| format!("{}/{}", it.namespace, it.name)).collect()
     });
-    ingresses.add_index(BY_CLAIM, ingress::claims);
+    ingresses.add_index(BY_CLAIM, ingress::route_keys);
     ingresses
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Ing
     let queue_those = |index: &'static str| {
         let ingresses = ingresses.clone();
         move |key: ObjectKey, queue: &Queue<ObjectKey>| {
-            queue_all(ingresses.by_index(index, &key.to_string()), queue)
+            enqueue_all(ingresses.by_index(index, &key.to_string()), queue)
         }
     };
     let (of_service, of_secret) = (queue_those(BY_SERVICE), queue_those(BY_SECRET));
@@ -72,10 +72,10 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Ing
     };
     Driver::new(client.clone(), controller)
         .watch(&ingresses, |change, queue| queue.add(ObjectKey::of(&**change.object())))
-        .watch(&classes, move |_, queue| queue_all(for_classes.list(), queue))
+        .watch(&classes, move |_, queue| enqueue_all(for_classes.list(), queue))
         .watch(&nodes, move |change, queue| {
             if changes_gateways(change) {
-                queue_all(for_nodes.list(), queue);
+                enqueue_all(for_nodes.list(), queue);
             }
         })
         .watch(&services, move |change, queue| of_service(ObjectKey::of(&**change.object()), queue))
@@ -103,7 +103,7 @@ pub(crate) fn changes_gateways(change: &Change<Node>) -> bool {
 }
 
 /// Why a Secret gives no certificate, if it gives none.
-pub(crate) fn why_unusable(secret: Option<&Secret>) -> Option<String> {
+pub(crate) fn unusable_reason(secret: Option<&Secret>) -> Option<String> {
     let Some(secret) = secret else { return Some("does not exist".to_owned()) };
     let text = |key| String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok();
     let (Some(cert_pem), Some(key_pem)) = (text(CERTIFICATE), text(PRIVATE_KEY)) else {
@@ -118,7 +118,7 @@ pub(crate) fn has_gateway(node: &Node) -> bool {
     object::annotation(&node.metadata, PORTS).is_some()
 }
 
-fn queue_all(ingresses: Vec<Arc<Ingress>>, queue: &Queue<ObjectKey>) {
+fn enqueue_all(ingresses: Vec<Arc<Ingress>>, queue: &Queue<ObjectKey>) {
     ingresses.iter().for_each(|ingress| queue.add(ObjectKey::of(&**ingress)));
 }
 
@@ -133,8 +133,8 @@ impl Controller for Ingresses {
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(ingress) = self.ingresses.get_key(key) else { return Ok(None) };
         let unusable = |Reference { name, .. }| {
-            let why = why_unusable(self.secrets.get(key.namespace(), &name).as_deref())?;
-            Some((name, why))
+            let reason = unusable_reason(self.secrets.get(key.namespace(), &name).as_deref())?;
+            Some((name, reason))
         };
         Ok(Some(Snapshot {
             classes: self.classes.list(),
@@ -143,7 +143,7 @@ impl Controller for Ingresses {
                 .filter_map(|name| self.services.get(key.namespace(), name))
                 .collect(),
             unusable_secrets: secrets(&ingress).filter_map(unusable).collect(),
-            rivals: ingress::claims(&ingress)
+            conflicting: ingress::route_keys(&ingress)
                 .iter()
                 .flat_map(|claim| self.ingresses.by_index(BY_CLAIM, claim))
                 .collect(),

@@ -16,7 +16,7 @@ use crate::owners;
 /// The longest pause after failures (as kube-controller-manager): quota may have been freed meanwhile.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// The index of pods by the key of the Job that is to count them.
-const BY_COUNTER: &str = "counted-by-job";
+const BY_TRACKING_JOB: &str = "counted-by-job";
 
 pub(crate) struct Jobs {
     jobs: Informer<Job>,
@@ -27,22 +27,22 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Job
     let jobs = informers.get::<Job>();
     let pods = informers.get::<Pod>();
     owners::index_by_controller(&pods);
-    pods.add_index(BY_COUNTER, |pod| counter(pod).map(|key| key.to_string()).into_iter().collect());
+    pods.add_index(BY_TRACKING_JOB, |pod| tracking_job(pod).map(|key| key.to_string()).into_iter().collect());
     let controller = Jobs { jobs: jobs.clone(), pods: pods.clone() };
     let known = jobs.clone();
     Driver::new(client.clone(), controller)
         .watch(&jobs, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&pods, move |change, queue| {
-            owners::add_managers(change, "Job", queue);
-            if let Some(key) = counter(change.object()) {
+            owners::enqueue_controllers(change, "Job", queue);
+            if let Some(key) = tracking_job(change.object()) {
                 queue.add(key);
             }
-            owners::add_adopters(change, &known, queue, |job| job.spec.as_ref()?.selector.as_ref());
+            owners::enqueue_adopters(change, &known, queue, |job| job.spec.as_ref()?.selector.as_ref());
         })
 }
 
 /// The Job that is to count a pod, if any is.
-fn counter(pod: &Pod) -> Option<ObjectKey> {
+fn tracking_job(pod: &Pod) -> Option<ObjectKey> {
     let name = job::counted_by(pod)?;
     Some(ObjectKey::new(pod.metadata.namespace.clone().unwrap_or_default(), name))
 }
@@ -61,7 +61,7 @@ impl Controller for Jobs {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let job = self.jobs.get_key(key);
-        let uncounted = self.pods.by_index(BY_COUNTER, &key.to_string());
+        let uncounted = self.pods.by_index(BY_TRACKING_JOB, &key.to_string());
         let pods = match &job {
             Some(job) => owners::candidates(&self.pods, object::uid(&job.metadata), &key.namespace),
             None if uncounted.is_empty() => return Ok(None),

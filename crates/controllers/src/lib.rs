@@ -62,9 +62,9 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use certificatecopies::WantedCertificates;
+use certificatecopies::DesiredCertificates;
 pub use certificates::Signer;
-pub use coracle_plan::controllers::certificates::Signing;
+pub use coracle_plan::controllers::certificates::SigningParams;
 pub use issuer::AcmeConfig;
 pub use nodelifecycle::LastHeartbeat;
 pub use selection::{Selection, UnknownController};
@@ -112,7 +112,7 @@ pub enum Error {
     },
     /// A controller panicked; the others were stopped.
     #[error("a controller died")]
-    Died(#[source] tokio::task::JoinError),
+    Panicked(#[source] tokio::task::JoinError),
 }
 
 /// Counters by controller name.
@@ -187,7 +187,7 @@ impl Service {
         self.handle.metrics.lock().clear();
         *self.handle.zones.lock() = Zones::default();
         let zones = Arc::clone(&self.handle.zones);
-        let mut group = Group {
+        let mut group = ControllerGroup {
             tasks: JoinSet::new(),
             stop,
             handle: self.handle,
@@ -240,8 +240,8 @@ impl Service {
         group.start(validatingadmissionpolicystatus::driver(client, informers));
         group.start(ingress::class_driver(client, informers));
         if group.selection.has(selection::GATEWAY) {
-            let wanted = group.start_with_first_gateway(client.clone(), informers.clone(), issuers);
-            group.start_with_first_route(client.clone(), informers.clone(), wanted);
+            let desired = group.start_with_first_gateway(client.clone(), informers.clone(), issuers);
+            group.start_with_first_route(client.clone(), informers.clone(), desired);
         }
         if group.selection.has(selection::GARBAGE_COLLECTOR) {
             group.tasks.spawn(garbagecollector::run(
@@ -254,7 +254,7 @@ impl Service {
     }
 }
 
-struct Group {
+struct ControllerGroup {
     tasks: JoinSet<()>,
     stop: CancellationToken,
     handle: Handle,
@@ -262,7 +262,7 @@ struct Group {
     selection: Selection,
 }
 
-impl Group {
+impl ControllerGroup {
     fn start<C: Controller>(&mut self, driver: Driver<C>) {
         if self.selection.excludes(driver.name()) {
             return;
@@ -277,11 +277,11 @@ impl Group {
         client: kube::Client,
         informers: Informers,
         issuers: impl Future<Output = ()> + Send + 'static,
-    ) -> WantedCertificates {
-        let ((wanted, receiver), installed) = (tokio::sync::watch::channel(None), CancellationToken::new());
+    ) -> DesiredCertificates {
+        let ((desired, receiver), installed) = (tokio::sync::watch::channel(None), CancellationToken::new());
         self.spawn(installed.clone().cancelled_owned().then(|()| issuers));
         let (handle, stop) = (self.handle.clone(), self.stop.clone());
-        self.spawn(gatewayapi::Stages { client, informers, wanted, installed, handle, stop }.run());
+        self.spawn(gatewayapi::Stages { client, informers, desired, installed, handle, stop }.run());
         receiver
     }
 
@@ -290,27 +290,28 @@ impl Group {
         &mut self,
         client: kube::Client,
         informers: Informers,
-        mut wanted: WantedCertificates,
+        mut desired: DesiredCertificates,
     ) {
         let (stop, handle, clock) = (self.stop.clone(), self.handle.clone(), self.clock.clone());
-        let mut group = Group { tasks: JoinSet::new(), stop, handle, clock, selection: Selection::all() };
+        let mut group =
+            ControllerGroup { tasks: JoinSet::new(), stop, handle, clock, selection: Selection::all() };
         self.tasks.spawn(async move {
             let mut ingresses = informers.get::<Ingress>().subscribe();
             let is_gateways =
                 |it: &Namespace| it.metadata.name.as_deref() == Some(coracle_plan::gateway::NAMESPACE);
-            let mut namespaces = informers.get::<Namespace>().only(is_gateways).subscribe();
+            let mut namespaces = informers.get::<Namespace>().filtered(is_gateways).subscribe();
             tokio::select! {
                 Some(_) = ingresses.next() => {}
                 Some(_) = namespaces.next() => {}
-                Ok(_) = wanted.wait_for(|wanted| wanted.iter().flatten().next().is_some()) => {}
+                Ok(_) = desired.wait_for(|desired| desired.iter().flatten().next().is_some()) => {}
                 () = group.stop.cancelled() => return,
             }
             drop((ingresses, namespaces));
             group.start(ingress::driver(&client, &informers));
-            let copies = certificatecopies::driver(&client, &informers, wanted.clone());
-            group.spawn(certificatecopies::follow(wanted, informers.get(), copies.queue()));
+            let copies = certificatecopies::driver(&client, &informers, desired.clone());
+            group.spawn(certificatecopies::watch_desired(desired, informers.get(), copies.queue()));
             group.start(copies);
-            if let Err(Error::Died(error)) = group.join().await
+            if let Err(Error::Panicked(error)) = group.join().await
                 && let Ok(panic) = error.try_into_panic()
             {
                 std::panic::resume_unwind(panic);
@@ -332,7 +333,7 @@ impl Group {
         while let Some(ended) = self.tasks.join_next().await {
             if let Err(error) = ended {
                 self.stop.cancel();
-                outcome = Err(Error::Died(error));
+                outcome = Err(Error::Panicked(error));
             }
         }
         outcome

@@ -4,7 +4,7 @@
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
-use coracle_plan::controllers::loadbalancer::{self, Snapshot, concerns, node_address};
+use coracle_plan::controllers::loadbalancer::{self, Snapshot, is_relevant, node_address};
 use coracle_plan::services::{SERVICE_NAME, service_of_slice, slice_bucket};
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
@@ -29,10 +29,10 @@ pub(crate) fn driver(
     let services = informers.get::<Service>();
     let slices = informers.get::<EndpointSlice>();
     let nodes = informers.get::<Node>();
-    services.add_index(ALL, |service| concerns(service).then(|| ALL.to_owned()).into_iter().collect());
+    services.add_index(ALL, |service| is_relevant(service).then(|| ALL.to_owned()).into_iter().collect());
     let controller =
         LoadBalancers { services: services.clone(), slices: slices.clone(), nodes: nodes.clone(), range };
-    let balanced = services.only(concerns);
+    let balanced = services.filtered(is_relevant);
     let known = balanced.clone();
     Driver::new(client.clone(), controller)
         .workers(1)

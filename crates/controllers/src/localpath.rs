@@ -19,12 +19,12 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Loc
     let controller = LocalPath { classes: classes.clone() };
     Driver::new(client.clone(), controller).workers(1).reads(&classes).watch(&nodes, |change, queue| {
         let offers = |node: &Node| local_path::directory(node).is_some();
-        let is_news = match change {
+        let is_relevant = match change {
             Change::Added(node) => offers(node),
             Change::Updated { old, new } => offers(new) && !offers(old),
             Change::Deleted(_) => false,
         };
-        if is_news {
+        if is_relevant {
             queue.add(ObjectKey::new("", local_path::CLASS));
         }
     })

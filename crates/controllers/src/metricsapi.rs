@@ -25,12 +25,12 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Met
     Driver::new(client.clone(), controller)
         .workers(1)
         .watch(&nodes, move |change, queue| {
-            let is_news = match change {
+            let is_relevant = match change {
                 Change::Added(node) => is_scrapable(node),
                 Change::Updated { old, new } => is_scrapable(new) && !is_scrapable(old),
                 Change::Deleted(_) => false,
             };
-            if is_news {
+            if is_relevant {
                 queue.add(key());
             }
         })

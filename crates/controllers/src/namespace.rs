@@ -34,14 +34,17 @@ pub(crate) struct Namespaces {
     namespaces: Informer<Namespace>,
     client: kube::Client,
     /// Why objects could not be deleted, by namespace and kind.
-    refusals: Mutex<HashMap<ObjectKey, BTreeMap<String, String>>>,
+    delete_failures: Mutex<HashMap<ObjectKey, BTreeMap<String, String>>>,
 }
 
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Namespaces> {
     let namespaces = informers.get::<Namespace>();
     let pods = informers.get::<Pod>();
-    let controller =
-        Namespaces { namespaces: namespaces.clone(), client: client.clone(), refusals: Mutex::default() };
+    let controller = Namespaces {
+        namespaces: namespaces.clone(),
+        client: client.clone(),
+        delete_failures: Mutex::default(),
+    };
     let known = namespaces.clone();
     Driver::new(client.clone(), controller)
         .workers(WORKERS)
@@ -87,7 +90,7 @@ impl Controller for Namespaces {
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let found = self.namespaces.get_key(key);
         let Some(namespace) = found.filter(|found| object::is_deleting(&found.metadata)) else {
-            self.refusals.lock().remove(key);
+            self.delete_failures.lock().remove(key);
             return Ok(None);
         };
         let discovered = discovery::deletable(&self.client)
@@ -117,16 +120,16 @@ impl Controller for Namespaces {
         list_failures.sort();
         let discovery_failures =
             discovered.failures.into_iter().map(|(failed, why)| format!("{failed}: {why}")).collect();
-        let refusals = self.refusals.lock().get(key).cloned().unwrap_or_default();
-        Ok(Some(Snapshot { namespace, contents, discovery_failures, list_failures, refusals }))
+        let delete_failures = self.delete_failures.lock().get(key).cloned().unwrap_or_default();
+        Ok(Some(Snapshot { namespace, contents, discovery_failures, list_failures, delete_failures }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
         namespace::plan(snapshot, now)
     }
 
-    fn settled(&self, key: &ObjectKey, outcome: &Outcome) {
-        let mut refusals = self.refusals.lock();
+    fn on_outcome(&self, key: &ObjectKey, outcome: &Outcome) {
+        let mut refusals = self.delete_failures.lock();
         match &outcome.failure {
             Some(failure) if failure.verb == "delete" => {
                 refusals.entry(key.clone()).or_default().insert(failure.kind.clone(), failure.message());

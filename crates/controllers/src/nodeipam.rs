@@ -19,7 +19,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, range: Range)
     Driver::new(client.clone(), controller).workers(1).watch(&nodes, |change, queue| {
         // A deleted node's range may be what another waits for.
         let deleted = matches!(change, Change::Deleted(_));
-        if deleted || nodeipam::ranges(change.object()).is_empty() {
+        if deleted || nodeipam::pod_cidrs(change.object()).is_empty() {
             queue.add(ObjectKey::new("", "all nodes"));
         }
     })

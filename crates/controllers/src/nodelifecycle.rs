@@ -13,7 +13,7 @@ use coracle_clock::Clock;
 use coracle_plan::action::Plan;
 use coracle_plan::autonomy::is_node_away;
 use coracle_plan::controllers::nodelifecycle::zones::{Outcome, REVIEW_AFTER};
-use coracle_plan::controllers::nodelifecycle::{self, Admission, Snapshot, Zones};
+use coracle_plan::controllers::nodelifecycle::{self, EvictionPermit, Snapshot, Zones};
 use coracle_plan::scheduler::pod_info::node_name;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -22,39 +22,45 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
 /// Where kubelets keep their Leases, one per node and of its name.
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The index of pods by node.
 pub(crate) const BY_NODE: &str = "node";
 
 /// What is remembered of a node.
 struct NodeRecord {
     /// Whether a plan was made for it already.
-    is_met: bool,
-    heard_at: Timestamp,
+    is_reconciled: bool,
+    heartbeat_at: Timestamp,
     /// The `NoExecute` taints it has, and since when.
     taints: Vec<(String, Option<String>)>,
     tainted_at: Timestamp,
     /// The node as it was last, if it is no more.
-    gone: Option<Arc<Node>>,
+    deleted: Option<Arc<Node>>,
 }
 
 impl NodeRecord {
     fn new(now: Timestamp) -> Self {
-        NodeRecord { is_met: false, heard_at: now, taints: Vec::new(), tainted_at: now, gone: None }
+        NodeRecord {
+            is_reconciled: false,
+            heartbeat_at: now,
+            taints: Vec::new(),
+            tainted_at: now,
+            deleted: None,
+        }
     }
 }
 
 /// From the name of a node and when it was last heard of, when it would have been had the clock not jumped.
 pub type LastHeartbeat = Arc<dyn Fn(&str, Timestamp) -> Timestamp + Send + Sync>;
 
-type Memory = Arc<Mutex<HashMap<String, NodeRecord>>>;
+type NodeRecords = Arc<Mutex<HashMap<String, NodeRecord>>>;
 /// The zones of the nodes; metrics show them.
 pub(crate) type SharedZones = Arc<Mutex<Zones>>;
 
 pub(crate) struct NodeLifecycle {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
-    memory: Memory,
+    records: NodeRecords,
     zones: SharedZones,
     clock: Clock,
     last_heartbeat: Option<LastHeartbeat>,
@@ -63,7 +69,7 @@ pub(crate) struct NodeLifecycle {
 }
 
 /// The key of the review of zones: no node has this name.
-fn review() -> ObjectKey {
+fn zone_review_key() -> ObjectKey {
     ObjectKey::new("", "")
 }
 
@@ -77,18 +83,18 @@ pub(crate) fn driver(
     let leases = informers.get::<Lease>();
     let pods = informers.get::<Pod>();
     pods.add_index(BY_NODE, |pod| node_name(pod).map(str::to_owned).into_iter().collect());
-    let memory = Memory::default();
+    let records = NodeRecords::default();
     let queue = Arc::new(OnceLock::new());
     let controller = NodeLifecycle {
         nodes: nodes.clone(),
         pods: pods.clone(),
-        memory: Arc::clone(&memory),
+        records: Arc::clone(&records),
         zones,
         clock: clock.clone(),
         last_heartbeat,
         queue: Arc::clone(&queue),
     };
-    let (by_lease, by_status, known) = (Arc::clone(&memory), memory, nodes.clone());
+    let (by_lease, by_status, known) = (Arc::clone(&records), records, nodes.clone());
     let lease_clock = clock.clone();
     let driver = Driver::new(client.clone(), controller);
     queue.get_or_init(|| driver.queue());
@@ -96,8 +102,9 @@ pub(crate) fn driver(
         .watch(&leases, move |change, _queue| {
             let meta = &change.object().metadata;
             let renews = !matches!(change, Change::Deleted(_));
-            if let (true, Some(LEASES), Some(name)) = (renews, meta.namespace.as_deref(), &meta.name) {
-                note(&by_lease, name, lease_clock.now());
+            if let (true, Some(LEASE_NAMESPACE), Some(name)) = (renews, meta.namespace.as_deref(), &meta.name)
+            {
+                record_heartbeat(&by_lease, name, lease_clock.now());
             }
         })
         .watch(&nodes, move |change, queue| {
@@ -105,22 +112,22 @@ pub(crate) fn driver(
             let name = node.metadata.name.clone().unwrap_or_default();
             match change {
                 Change::Added(_) => {
-                    by_status.lock().retain(|other, known| *other != name || known.gone.is_none());
-                    note(&by_status, &name, clock.now());
+                    by_status.lock().retain(|other, known| *other != name || known.deleted.is_none());
+                    record_heartbeat(&by_status, &name, clock.now());
                 }
                 Change::Updated { old, new } if heartbeat(old) != heartbeat(new) => {
-                    note(&by_status, &name, clock.now());
+                    record_heartbeat(&by_status, &name, clock.now());
                 }
                 Change::Updated { .. } => {}
                 Change::Deleted(_) => {
                     if let Some(known) = by_status.lock().get_mut(&name) {
-                        known.gone = Some(Arc::clone(node));
+                        known.deleted = Some(Arc::clone(node));
                     }
                 }
             }
             queue.add(ObjectKey::of(&**node));
-            if !matches!(change, Change::Updated { old, new } if counts_as(old) == counts_as(new)) {
-                queue.add_after(review(), REVIEW_AFTER.unsigned_abs());
+            if !matches!(change, Change::Updated { old, new } if zone_inputs(old) == zone_inputs(new)) {
+                queue.add_after(zone_review_key(), REVIEW_AFTER.unsigned_abs());
             }
         })
         .watch(&pods, move |change, queue| {
@@ -135,9 +142,9 @@ pub(crate) fn driver(
 }
 
 /// Remembers that a node was heard of just now.
-fn note(memory: &Memory, name: &str, now: Timestamp) {
-    let mut memory = memory.lock();
-    memory.entry(name.to_owned()).or_insert_with(|| NodeRecord::new(now)).heard_at = now;
+fn record_heartbeat(records: &NodeRecords, name: &str, now: Timestamp) {
+    let mut records = records.lock();
+    records.entry(name.to_owned()).or_insert_with(|| NodeRecord::new(now)).heartbeat_at = now;
 }
 
 /// When the kubelet last vouched for the node; this controller's own writes leave it alone.
@@ -148,7 +155,7 @@ fn heartbeat(node: &Node) -> Option<&Time> {
 }
 
 /// What a review sees of a node: its readiness, and the labels that say where it is.
-fn counts_as(node: &Node) -> (Option<&str>, Option<&BTreeMap<String, String>>) {
+fn zone_inputs(node: &Node) -> (Option<&str>, Option<&BTreeMap<String, String>>) {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
     let ready = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready");
     (ready.map(|ready| ready.status.as_str()), node.metadata.labels.as_ref())
@@ -161,24 +168,24 @@ fn no_execute(node: &Node) -> Vec<&Taint> {
 
 impl NodeLifecycle {
     /// The last facts about a node that is no more, once.
-    fn removed(&self, name: &str) -> Option<Snapshot> {
-        let mut memory = self.memory.lock();
-        let node = memory.get(name)?.gone.clone()?;
-        let NodeRecord { heard_at, tainted_at, .. } = memory.remove(name)?;
-        let admission = Admission::Granted;
+    fn take_deleted(&self, name: &str) -> Option<Snapshot> {
+        let mut records = self.records.lock();
+        let node = records.get(name)?.deleted.clone()?;
+        let NodeRecord { heartbeat_at, tainted_at, .. } = records.remove(name)?;
+        let permit = EvictionPermit::Granted;
         Some(Snapshot {
             node,
             is_new: false,
-            is_gone: true,
-            heard_at,
+            is_deleted: true,
+            heartbeat_at,
             tainted_at,
-            admission,
+            permit,
             pods: Vec::new(),
         })
     }
 
     /// Reviews all zones, and has the nodes looked at that wait for it.
-    fn review(&self) {
+    fn review_zones(&self) {
         let now = self.clock.now();
         let mut zones = self.zones.lock();
         match zones.review(&self.nodes.list(), now) {
@@ -186,7 +193,7 @@ impl NodeLifecycle {
             Outcome::Stopped => tracing::warn!("no node is ready: evictions are stopped"),
             Outcome::Resumed => {
                 tracing::info!("nodes are ready again: evictions resume");
-                self.memory.lock().values_mut().for_each(|known| known.heard_at = now);
+                self.records.lock().values_mut().for_each(|known| known.heartbeat_at = now);
             }
         }
         let Some(queue) = self.queue.get() else { return };
@@ -207,30 +214,30 @@ impl Controller for NodeLifecycle {
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
-        if *key == review() {
-            self.review();
+        if *key == zone_review_key() {
+            self.review_zones();
             return Ok(None);
         }
-        let Some(node) = self.nodes.get_key(key) else { return Ok(self.removed(&key.name)) };
+        let Some(node) = self.nodes.get_key(key) else { return Ok(self.take_deleted(&key.name)) };
         let now = self.clock.now();
         let taints: Vec<(String, Option<String>)> =
             no_execute(&node).into_iter().map(|taint| (taint.key.clone(), taint.value.clone())).collect();
-        let mut memory = self.memory.lock();
-        let known = memory.entry(key.name.clone()).or_insert_with(|| NodeRecord::new(now));
+        let mut records = self.records.lock();
+        let known = records.entry(key.name.clone()).or_insert_with(|| NodeRecord::new(now));
         if known.taints != taints {
             known.taints = taints;
             known.tainted_at = now;
         }
-        let is_new = !std::mem::replace(&mut known.is_met, true);
-        let (heard_at, tainted_at) = (known.heard_at, known.tainted_at);
-        drop(memory);
-        let heard_at = self
+        let is_new = !std::mem::replace(&mut known.is_reconciled, true);
+        let (heartbeat_at, tainted_at) = (known.heartbeat_at, known.tainted_at);
+        drop(records);
+        let heartbeat_at = self
             .last_heartbeat
             .as_ref()
-            .map_or(heard_at, |last_heartbeat| last_heartbeat(&key.name, heard_at));
-        let admission = self.zones.lock().admit(&node, now);
+            .map_or(heartbeat_at, |last_heartbeat| last_heartbeat(&key.name, heartbeat_at));
+        let permit = self.zones.lock().request_permit(&node, now);
         let pods = self.pods.by_index(BY_NODE, &key.name);
-        Ok(Some(Snapshot { node, is_new, is_gone: false, heard_at, tainted_at, admission, pods }))
+        Ok(Some(Snapshot { node, is_new, is_deleted: false, heartbeat_at, tainted_at, permit, pods }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {

@@ -16,31 +16,31 @@ pub(crate) fn index_by_controller<K: Object>(informer: &Informer<K>) {
         let meta = object.meta();
         let bucket = match object::controller_of(meta) {
             Some(owner) => owner.uid.clone(),
-            None => orphans_of(meta.namespace.as_deref().unwrap_or_default()),
+            None => orphan_key(meta.namespace.as_deref().unwrap_or_default()),
         };
         vec![bucket]
     });
 }
 
 /// The bucket of a namespace's objects that nobody manages. No uid has a slash.
-fn orphans_of(namespace: &str) -> String {
+fn orphan_key(namespace: &str) -> String {
     format!("orphan/{namespace}")
 }
 
 /// What the object with this uid manages.
-pub(crate) fn managed_by<K: Object>(informer: &Informer<K>, uid: &str) -> Vec<Arc<K>> {
+pub(crate) fn controlled_by<K: Object>(informer: &Informer<K>, uid: &str) -> Vec<Arc<K>> {
     informer.by_index(BY_CONTROLLER, uid)
 }
 
 /// What the object with this uid manages, and what nobody in its namespace does.
 pub(crate) fn candidates<K: Object>(informer: &Informer<K>, uid: &str, namespace: &str) -> Vec<Arc<K>> {
-    let mut all = managed_by(informer, uid);
-    all.extend(informer.by_index(BY_CONTROLLER, &orphans_of(namespace)));
+    let mut all = controlled_by(informer, uid);
+    all.extend(informer.by_index(BY_CONTROLLER, &orphan_key(namespace)));
     all
 }
 
 /// Adds the keys of the managers, of one kind, that a changed object has and had.
-pub(crate) fn add_managers<K: Object>(change: &Change<K>, kind: &str, queue: &Queue<ObjectKey>) {
+pub(crate) fn enqueue_controllers<K: Object>(change: &Change<K>, kind: &str, queue: &Queue<ObjectKey>) {
     for object in change.old().into_iter().chain([change.object()]) {
         let meta = object.meta();
         if let Some(owner) = object::controller_of(meta).filter(|owner| owner.kind == kind) {
@@ -52,19 +52,19 @@ pub(crate) fn add_managers<K: Object>(change: &Change<K>, kind: &str, queue: &Qu
 
 /// Adds the keys of those in the object's namespace whose selector matches it, if nobody manages
 /// it (any more): one of them may adopt it.
-pub(crate) fn add_adopters<K: Object, O: Object>(
+pub(crate) fn enqueue_adopters<K: Object, O: Object>(
     change: &Change<K>,
     owners: &Informer<O>,
     queue: &Queue<ObjectKey>,
     selector: impl Fn(&O) -> Option<&LabelSelector>,
 ) {
-    add_takers(change, owners, queue, |owner, labels| {
+    enqueue_adopters_by(change, owners, queue, |owner, labels| {
         selector(owner).is_some_and(|wants| object::selects(wants, labels))
     });
 }
 
 /// As [`add_adopters`], of owners that have no such selector.
-pub(crate) fn add_takers<K: Object, O: Object>(
+pub(crate) fn enqueue_adopters_by<K: Object, O: Object>(
     change: &Change<K>,
     owners: &Informer<O>,
     queue: &Queue<ObjectKey>,

@@ -9,7 +9,8 @@ use coracle_plan::controllers::localpath::is_default;
 use coracle_plan::controllers::persistentvolume::{self, ClaimView, Snapshot};
 use coracle_plan::object;
 use coracle_plan::storage::claim::{
-    class_of, class_of_volume, has_chosen_class, is_bound, of_pod, phase, volume_of, waits_for_pod,
+    class_of, class_of_volume, has_explicit_class, is_bound, phase, pod_claim_names, volume_of,
+    waits_for_consumer,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -59,18 +60,18 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Per
             let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
             match reference.and_then(|claim| Some((claim.namespace.clone()?, claim.name.clone()?))) {
                 Some((namespace, name)) => queue.add(ObjectKey::new(namespace, name)),
-                None => add_waiting(&of_volumes, class_of_volume(volume), queue),
+                None => enqueue_unbound(&of_volumes, class_of_volume(volume), queue),
             }
         })
         .watch(&classes, move |change, queue| {
-            add_waiting(&of_classes, object::name(&change.object().metadata), queue);
+            enqueue_unbound(&of_classes, object::name(&change.object().metadata), queue);
         })
 }
 
 /// Adds the claims without a volume that are of a class, or may still become it.
-fn add_waiting(claims: &Informer<PersistentVolumeClaim>, class: &str, queue: &Queue<ObjectKey>) {
+fn enqueue_unbound(claims: &Informer<PersistentVolumeClaim>, class: &str, queue: &Queue<ObjectKey>) {
     let waits = |claim: &Arc<PersistentVolumeClaim>| {
-        phase(claim) != "Bound" && (class_of(claim) == class || !has_chosen_class(claim))
+        phase(claim) != "Bound" && (class_of(claim) == class || !has_explicit_class(claim))
     };
     for claim in claims.list().into_iter().filter(waits) {
         queue.add(ObjectKey::of(&*claim));
@@ -78,7 +79,7 @@ fn add_waiting(claims: &Informer<PersistentVolumeClaim>, class: &str, queue: &Qu
 }
 
 impl PersistentVolumes {
-    fn of_claim(&self, claim: Arc<PersistentVolumeClaim>) -> ClaimView {
+    fn claim_view(&self, claim: Arc<PersistentVolumeClaim>) -> ClaimView {
         let class = match class_of(&claim) {
             "" => None,
             name => self.classes.get(None, name),
@@ -87,10 +88,10 @@ impl PersistentVolumes {
         defaults.retain(|class| is_default(class));
         // As for claims that come later: the newest one counts.
         defaults.sort_by_key(|class| class.metadata.creation_timestamp.as_ref().map(|time| time.0));
-        let waits = !is_bound(&claim) && class.as_ref().is_some_and(|class| waits_for_pod(class));
+        let waits = !is_bound(&claim) && class.as_ref().is_some_and(|class| waits_for_consumer(class));
         let name = object::name(&claim.metadata);
         let namespace = claim.metadata.namespace.as_deref().unwrap_or_default();
-        let uses = |pod: &Arc<Pod>| of_pod(pod).any(|one| one == name);
+        let uses = |pod: &Arc<Pod>| pod_claim_names(pod).any(|one| one == name);
         let waiting = waits.then(|| self.pods.list_in(namespace).into_iter().find(uses)).flatten();
         ClaimView {
             class,
@@ -104,7 +105,7 @@ impl PersistentVolumes {
 
     /// The claim that a volume refers to. Only the API server's word lets go of a volume: the claim
     /// may be newer than what this informer has.
-    async fn of_volume(
+    async fn referenced_claim(
         &self,
         volume: &PersistentVolume,
     ) -> Result<Option<Arc<PersistentVolumeClaim>>, SnapshotError> {
@@ -112,9 +113,9 @@ impl PersistentVolumes {
         let Some(reference) = reference.filter(|reference| reference.uid.is_some()) else { return Ok(None) };
         let (namespace, name) = (reference.namespace.as_deref(), reference.name.as_deref());
         let (namespace, name) = (namespace.unwrap_or_default(), name.unwrap_or_default());
-        let known = self.claims.get(Some(namespace), name);
-        if known.as_ref().is_some_and(|claim| claim.metadata.uid == reference.uid) {
-            return Ok(known);
+        let cached = self.claims.get(Some(namespace), name);
+        if cached.as_ref().is_some_and(|claim| claim.metadata.uid == reference.uid) {
+            return Ok(cached);
         }
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
         let found = api.get_opt(name).await;
@@ -133,10 +134,10 @@ impl Controller for PersistentVolumes {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         if !key.namespace.is_empty() {
-            return Ok(self.claims.get_key(key).map(|claim| Snapshot::Claim(self.of_claim(claim))));
+            return Ok(self.claims.get_key(key).map(|claim| Snapshot::Claim(self.claim_view(claim))));
         }
         let Some(volume) = self.volumes.get_key(key) else { return Ok(None) };
-        let claim = self.of_volume(&volume).await?;
+        let claim = self.referenced_claim(&volume).await?;
         Ok(Some(Snapshot::Volume(volume, claim)))
     }
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::nodelifecycle::BY_NODE;
 
-pub(crate) struct PodGarbage {
+pub(crate) struct PodGc {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
     client: kube::Client,
@@ -25,11 +25,11 @@ pub(crate) struct PodGarbage {
     missing: Mutex<HashMap<String, Timestamp>>,
 }
 
-pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock) -> Driver<PodGarbage> {
+pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock) -> Driver<PodGc> {
     let nodes = informers.get::<Node>();
     let pods = informers.get::<Pod>();
     pods.add_index(BY_NODE, |pod| node_name(pod).map(str::to_owned).into_iter().collect());
-    let controller = PodGarbage {
+    let controller = PodGc {
         nodes: nodes.clone(),
         pods: pods.clone(),
         client: client.clone(),
@@ -53,7 +53,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
         })
 }
 
-impl Controller for PodGarbage {
+impl Controller for PodGc {
     type Key = ObjectKey;
     type Snapshot = Snapshot;
 

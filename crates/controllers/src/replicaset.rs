@@ -35,8 +35,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Rep
     Driver::new(client.clone(), controller)
         .watch(&sets, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&pods, move |change, queue| {
-            owners::add_managers(change, "ReplicaSet", queue);
-            owners::add_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
+            owners::enqueue_controllers(change, "ReplicaSet", queue);
+            owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
         })
 }
 
@@ -55,10 +55,10 @@ impl Controller for ReplicaSets {
         };
         let uid = object::uid(&replica_set.metadata);
         let pods = owners::candidates(&self.pods, uid, &key.namespace);
-        let wanted = replica_set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
-        let shrinks = pods.len() > usize::try_from(wanted).unwrap_or(0);
+        let desired = replica_set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
+        let shrinks = pods.len() > usize::try_from(desired).unwrap_or(0);
         let related_per_node = if shrinks { self.related_per_node(&replica_set) } else { HashMap::new() };
-        let failure = self.failures.of(key);
+        let failure = self.failures.get(key);
         Ok(Some(Snapshot { replica_set, pods, related_per_node, failure }))
     }
 
@@ -66,13 +66,13 @@ impl Controller for ReplicaSets {
         replicaset::plan(snapshot, now)
     }
 
-    fn settled(&self, key: &ObjectKey, outcome: &Outcome) {
-        self.failures.settled(key, outcome);
+    fn on_outcome(&self, key: &ObjectKey, outcome: &Outcome) {
+        self.failures.record(key, outcome);
     }
 }
 
 impl Failures {
-    pub(crate) fn of(&self, key: &ObjectKey) -> Option<ManageFailure> {
+    pub(crate) fn get(&self, key: &ObjectKey) -> Option<ManageFailure> {
         self.0.lock().get(key).cloned()
     }
 
@@ -81,7 +81,7 @@ impl Failures {
     }
 
     /// Learns how a plan ended.
-    pub(crate) fn settled(&self, key: &ObjectKey, outcome: &Outcome) {
+    pub(crate) fn record(&self, key: &ObjectKey, outcome: &Outcome) {
         let mut failures = self.0.lock();
         match &outcome.failure {
             Some(failure) if failure.kind == "Pod" && failure.verb != "patch" => {
@@ -100,12 +100,12 @@ impl ReplicaSets {
     /// Active pods per node of all ReplicaSets with the same owner.
     fn related_per_node(&self, set: &Arc<ReplicaSet>) -> HashMap<String, usize> {
         let siblings = match object::controller_of(&set.metadata) {
-            Some(owner) => owners::managed_by(&self.sets, &owner.uid),
+            Some(owner) => owners::controlled_by(&self.sets, &owner.uid),
             None => vec![Arc::clone(set)],
         };
         let mut counts = HashMap::new();
         for sibling in siblings {
-            let pods = owners::managed_by(&self.pods, object::uid(&sibling.metadata));
+            let pods = owners::controlled_by(&self.pods, object::uid(&sibling.metadata));
             for pod in pods.iter().filter(|pod| object::is_active(pod)) {
                 if let Some(node) = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()) {
                     *counts.entry(node).or_insert(0) += 1;

@@ -30,10 +30,10 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Rep
     Driver::new(client.clone(), controller)
         .watch(&controllers, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&pods, move |change, queue| {
-            owners::add_managers(change, "ReplicationController", queue);
-            owners::add_takers(change, &known, queue, |controller, labels| {
-                let wanted = controller.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-                wanted.is_some_and(|wanted| object::has_labels(wanted, labels))
+            owners::enqueue_controllers(change, "ReplicationController", queue);
+            owners::enqueue_adopters_by(change, &known, queue, |controller, labels| {
+                let selector = controller.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+                selector.is_some_and(|selector| object::has_labels(selector, labels))
             });
         })
 }
@@ -52,14 +52,14 @@ impl Controller for ReplicationControllers {
             return Ok(None);
         };
         let pods = owners::candidates(&self.pods, object::uid(&controller.metadata), &key.namespace);
-        Ok(Some(Snapshot { controller, pods, failure: self.failures.of(key) }))
+        Ok(Some(Snapshot { controller, pods, failure: self.failures.get(key) }))
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
         replicationcontroller::plan(snapshot, now)
     }
 
-    fn settled(&self, key: &ObjectKey, outcome: &Outcome) {
-        self.failures.settled(key, outcome);
+    fn on_outcome(&self, key: &ObjectKey, outcome: &Outcome) {
+        self.failures.record(key, outcome);
     }
 }

@@ -81,10 +81,10 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
         renewals: Mutex::default(),
     };
     let mut driver = Driver::new(client.clone(), controller);
-    driver = follow(driver, informers, &workloads, Workload::of_deployment);
-    driver = follow(driver, informers, &workloads, Workload::of_stateful_set);
-    driver = follow(driver, informers, &workloads, Workload::of_replica_set);
-    driver = follow(driver, informers, &workloads, Workload::of_replication_controller);
+    driver = watch_kind(driver, informers, &workloads, Workload::from_deployment);
+    driver = watch_kind(driver, informers, &workloads, Workload::from_stateful_set);
+    driver = watch_kind(driver, informers, &workloads, Workload::from_replica_set);
+    driver = watch_kind(driver, informers, &workloads, Workload::from_replication_controller);
     let [of_services, of_pods, of_reports, of_autoscalers] = std::array::from_fn(|_| workloads.clone());
     driver
         .watch(&services, move |change, queue| on_service(&of_services, change, queue))
@@ -95,7 +95,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
 }
 
 /// Adds a built-in kind of workload.
-fn follow<K: Object<DynamicType = ()> + k8s_openapi::Resource>(
+fn watch_kind<K: Object<DynamicType = ()> + k8s_openapi::Resource>(
     driver: Driver<ScaleToZero>,
     informers: &Informers,
     workloads: &Workloads,
@@ -109,12 +109,12 @@ fn target_bucket(namespace: Option<&str>, kind: &str, name: &str) -> String {
     format!("{}/{kind}/{name}", namespace.unwrap_or_default())
 }
 
-fn is_marked(service: &Service) -> bool {
+fn has_activation(service: &Service) -> bool {
     object::annotation(&service.metadata, ACTIVATION).is_some()
 }
 
 fn on_service(workloads: &Workloads, change: &Change<Service>, queue: &Queue<Key>) {
-    let mut matters = is_marked(change.object());
+    let mut matters = has_activation(change.object());
     for service in change.old().into_iter().chain([change.object()]) {
         for workload in workloads.selected_by(service) {
             queue.add(Key::Workload(workload.target));
@@ -135,7 +135,7 @@ fn on_pod(workloads: &Workloads, change: &Change<Pod>, queue: &Queue<Key>) {
     let meta = &change.object().metadata;
     let (Some(namespace), Some(labels)) = (&meta.namespace, &meta.labels) else { return };
     for service in selectors::services_selecting(workloads.services(), namespace, labels) {
-        if is_marked(&service) {
+        if has_activation(&service) {
             queue.add(Key::Service(ObjectKey::of(&*service)));
         }
     }
@@ -221,9 +221,9 @@ impl ScaleToZero {
             pods.retain(|pod| object::has_labels(&workload.pod_labels, pod.metadata.labels.as_ref()));
             return pods;
         }
-        let sets = owners::managed_by(&self.sets, &workload.uid);
+        let sets = owners::controlled_by(&self.sets, &workload.uid);
         let uids = sets.iter().map(|set| object::uid(&set.metadata)).chain([workload.uid.as_str()]);
-        uids.flat_map(|uid| owners::managed_by(&self.pods, uid)).collect()
+        uids.flat_map(|uid| owners::controlled_by(&self.pods, uid)).collect()
     }
 
     fn report_snapshot(&self, name: &str) -> Option<Arc<Lease>> {

@@ -35,10 +35,10 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sta
     let known = sets.clone();
     Driver::new(client.clone(), controller)
         .watch(&sets, |change, queue| queue.add(ObjectKey::of(&**change.object())))
-        .watch(&revisions, |change, queue| owners::add_managers(change, "StatefulSet", queue))
+        .watch(&revisions, |change, queue| owners::enqueue_controllers(change, "StatefulSet", queue))
         .watch(&pods, move |change, queue| {
-            owners::add_managers(change, "StatefulSet", queue);
-            owners::add_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
+            owners::enqueue_controllers(change, "StatefulSet", queue);
+            owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
         })
         .watch(&claims, |change, queue| {
             // A new pod may wait for the claim of its predecessor to be gone.

@@ -17,7 +17,7 @@ enum Step {
 use Step::{Delete, Put};
 
 /// Has a controller follow a cluster that has some objects, and compares the keys that it queues after each step.
-async fn follows<C: Controller>(
+async fn assert_enqueues<C: Controller>(
     driver: impl FnOnce(&kube::Client, &Informers) -> Driver<C>,
     objects: &[(&str, Value)],
     steps: impl IntoIterator<Item = (Step, &'static [&'static str])>,
@@ -26,7 +26,7 @@ async fn follows<C: Controller>(
     objects.iter().for_each(|(plural, object)| api.put(plural, object.clone()));
     let (client, stop) = (api.client("controller"), CancellationToken::new());
     let _stop = stop.clone().drop_guard();
-    let (queue, _followers) = driver(&client, &Informers::new(client.clone(), stop)).follow().await;
+    let (queue, _followers) = driver(&client, &Informers::new(client.clone(), stop)).run_handlers().await;
     let queued = async || {
         let mut keys = BTreeSet::new();
         while let Ok(Some(key)) = tokio::time::timeout(Duration::from_millis(100), queue.next()).await {
@@ -93,34 +93,35 @@ fn pods_of(kind: &'static str) -> [(Step, &'static [&'static str]); 7] {
 #[tokio::test(start_paused = true)]
 async fn replicasets() {
     let sets = [("replicasets", workload("web"))];
-    follows(replicaset::driver, &sets, pods_of("ReplicaSet")).await;
-    follows(replicaset::driver, &sets, [(Put("replicasets", workload("web")), &["default/web"][..])]).await;
+    assert_enqueues(replicaset::driver, &sets, pods_of("ReplicaSet")).await;
+    assert_enqueues(replicaset::driver, &sets, [(Put("replicasets", workload("web")), &["default/web"][..])])
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn replicationcontrollers() {
     let controller = object("web", json!({ "spec": { "selector": { "app": "web" } } }));
     let steps = pods_of("ReplicationController");
-    follows(replicationcontroller::driver, &[("replicationcontrollers", controller)], steps).await;
+    assert_enqueues(replicationcontroller::driver, &[("replicationcontrollers", controller)], steps).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn statefulsets() {
     let sets = [("statefulsets", workload("web"))];
-    follows(statefulset::driver, &sets, pods_of("StatefulSet")).await;
+    assert_enqueues(statefulset::driver, &sets, pods_of("StatefulSet")).await;
     let claim = || owned("data-web-0", "Pod", "web-0");
     let steps: [(Step, &[&str]); 3] = [
         (Put("controllerrevisions", owned("web-1", "StatefulSet", "web")), &["default/web"]),
         (Put("persistentvolumeclaims", claim()), &[]),
         (Delete("persistentvolumeclaims", claim()), &["default/web"]),
     ];
-    follows(statefulset::driver, &sets, steps).await;
+    assert_enqueues(statefulset::driver, &sets, steps).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn daemonsets() {
     let objects = [("daemonsets", workload("web")), ("nodes", named("one"))];
-    follows(daemonset::driver, &objects, pods_of("DaemonSet")).await;
+    assert_enqueues(daemonset::driver, &objects, pods_of("DaemonSet")).await;
     let heartbeat =
         object("one", json!({ "status": { "conditions": [{ "type": "Ready", "status": "True" }] } }));
     let steps: [(Step, &[&str]); 5] = [
@@ -130,18 +131,18 @@ async fn daemonsets() {
         (Put("nodes", named("two")), &["default/web"]),
         (Delete("nodes", named("two")), &["default/web"]),
     ];
-    follows(daemonset::driver, &objects, steps).await;
+    assert_enqueues(daemonset::driver, &objects, steps).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn jobs() {
     let job = object("web", json!({ "spec": { "selector": { "matchLabels": { "app": "web" } } } }));
-    follows(job::driver, &[("jobs", job)], pods_of("Job")).await;
+    assert_enqueues(job::driver, &[("jobs", job)], pods_of("Job")).await;
     // A pod that nobody manages any more and that was not counted yet.
     let orphan = json!({ "metadata": {
         "labels": { "batch.kubernetes.io/job-name": "past" }, "finalizers": ["batch.kubernetes.io/job-tracking"],
     } });
-    follows(job::driver, &[], [(Put("pods", object("a", orphan)), &["default/past"][..])]).await;
+    assert_enqueues(job::driver, &[], [(Put("pods", object("a", orphan)), &["default/past"][..])]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -151,7 +152,7 @@ async fn cronjobs() {
         (Put("jobs", owned("nightly-1", "CronJob", "nightly")), &["default/nightly"]),
         (Put("jobs", named("other")), &[]),
     ];
-    follows(cronjob::driver, &[], steps).await;
+    assert_enqueues(cronjob::driver, &[], steps).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,7 +184,7 @@ async fn deployments() {
         (Put("pods", finished("rolling-1")), &[]),
         (Delete("pods", named("a")), &[]),
     ];
-    follows(deployment::driver, &objects, steps).await;
+    assert_enqueues(deployment::driver, &objects, steps).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -199,7 +200,7 @@ async fn disruptions() {
         (Put("replicasets", owned("web-1", "Deployment", "web")), &[]),
         (Put("statefulsets", sized(3)), &["default/web"]),
     ];
-    follows(disruption::driver, &[("poddisruptionbudgets", workload("web"))], steps).await;
+    assert_enqueues(disruption::driver, &[("poddisruptionbudgets", workload("web"))], steps).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -224,14 +225,14 @@ async fn endpointslices() {
         (Put("endpointslices", slice("somebody")), &[]),
         (Put("endpoints", labelled("old", "endpoints.kubernetes.io/managed-by", "x")), &["default/old"]),
     ];
-    follows(endpointslice::driver, &[("services", service)], steps).await;
+    assert_enqueues(endpointslice::driver, &[("services", service)], steps).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn mirrored_endpoints() {
     let steps: [(Step, &[&str]); 2] =
         [(Put("endpoints", named("db")), &["default/db"]), (Put("services", named("db")), &["default/db"])];
-    follows(endpointslicemirroring::driver, &[], steps).await;
+    assert_enqueues(endpointslicemirroring::driver, &[], steps).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,7 +244,7 @@ async fn ephemeral_volumes() {
         (Put("persistentvolumeclaims", owned("a-tmp", "Pod", "a")), &[]),
         (Delete("persistentvolumeclaims", named("a-tmp")), &["default/a"]),
     ];
-    follows(ephemeralvolume::driver, &[], steps).await;
+    assert_enqueues(ephemeralvolume::driver, &[], steps).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -257,7 +258,8 @@ async fn flow_schemas() {
         (Put("prioritylevelconfigurations", named("high")), &[]),
         (Delete("prioritylevelconfigurations", named("high")), &["high"]),
     ];
-    follows(flowschema::driver, &[("flowschemas", of("high")), ("flowschemas", of("low"))], steps).await;
+    assert_enqueues(flowschema::driver, &[("flowschemas", of("high")), ("flowschemas", of("low"))], steps)
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -272,7 +274,7 @@ async fn autoscalers() {
         (Put("horizontalpodautoscalers", scaler(3, 2)), &[]),
         (Put("horizontalpodautoscalers", scaler(4, 2)), &["default/web"]),
     ];
-    follows(horizontalpodautoscaler::driver, &[], steps).await;
+    assert_enqueues(horizontalpodautoscaler::driver, &[], steps).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -292,7 +294,7 @@ async fn namespaces() {
         (Delete("pods", pod("stays")), &[]),
         (Delete("pods", pod("goes")), &["goes"]),
     ];
-    follows(namespace::driver, &objects, steps).await;
+    assert_enqueues(namespace::driver, &objects, steps).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -305,7 +307,7 @@ async fn nodes() {
         (Put("pods", pod("bad")), &["bad"]),
         (Delete("pods", pod("bad")), &[]),
     ];
-    follows(
+    assert_enqueues(
         |client, informers| nodelifecycle::driver(client, informers, Arc::default(), Default::default()),
         &objects,
         steps,
@@ -320,7 +322,12 @@ async fn nodes() {
         (Put("pods", pod("unknown")), &["unknown"]),
         (Delete("nodes", named("one")), &["one"]),
     ];
-    follows(|client, informers| podgc::driver(client, informers, Default::default()), &objects, steps).await;
+    assert_enqueues(
+        |client, informers| podgc::driver(client, informers, Default::default()),
+        &objects,
+        steps,
+    )
+    .await;
 
     let range = Range { cluster: "10.0.0.0/8".parse().unwrap(), node_mask: 24 };
     let with_range = || object("one", json!({ "spec": { "podCIDR": "10.0.0.0/24" } }));
@@ -329,7 +336,7 @@ async fn nodes() {
         (Put("nodes", with_range()), &[]),
         (Delete("nodes", with_range()), &["all nodes"]),
     ];
-    follows(|client, informers| nodeipam::driver(client, informers, range), &objects, steps).await;
+    assert_enqueues(|client, informers| nodeipam::driver(client, informers, range), &objects, steps).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -354,7 +361,7 @@ async fn volumes() {
         (Put("storageclasses", object("slow", json!({ "provisioner": "x" }))), &["default/other"]),
         (Delete("persistentvolumeclaims", named("has")), &["default/has", "v"]),
     ];
-    follows(persistentvolume::driver, &objects, steps).await;
+    assert_enqueues(persistentvolume::driver, &objects, steps).await;
 
     let pod = json!({ "spec": { "volumes": [{ "name": "data", "persistentVolumeClaim": { "claimName": "has" } }] } });
     let steps: [(Step, &[&str]); 3] = [
@@ -362,7 +369,7 @@ async fn volumes() {
         (Delete("pods", named("a")), &["default/has"]),
         (Put("persistentvolumes", volume(json!({}))), &["v"]),
     ];
-    follows(volumeprotection::driver, &objects, steps).await;
+    assert_enqueues(volumeprotection::driver, &objects, steps).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -376,7 +383,7 @@ async fn service_accounts() {
         (Put("serviceaccounts", named("other")), &[]),
         (Put("configmaps", named("kube-root-ca.crt")), &["default"]),
     ];
-    follows(driver, &[], steps).await;
+    assert_enqueues(driver, &[], steps).await;
 
     let signer: TokenSigner = Arc::new(|_, _| Err("not in this test".to_owned()));
     let driver = |client: &kube::Client, informers: &Informers| {
@@ -390,21 +397,21 @@ async fn service_accounts() {
         (Put("serviceaccounts", named("deployer")), &["default/token"]),
         (Put("serviceaccounts", named("other")), &[]),
     ];
-    follows(driver, &[], steps).await;
+    assert_enqueues(driver, &[], steps).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn cluster_wide_objects() {
     let aggregated = object("admin", json!({ "aggregationRule": { "clusterRoleSelectors": [] } }));
     let steps: [(Step, &[&str]); 1] = [(Put("clusterroles", named("new")), &["admin"])];
-    follows(clusterroleaggregation::driver, &[("clusterroles", aggregated)], steps).await;
+    assert_enqueues(clusterroleaggregation::driver, &[("clusterroles", aggregated)], steps).await;
 
     let request = || object("node", json!({ "spec": { "request": "", "signerName": "x" } }));
     let steps: [(Step, &[&str]); 1] = [(Put("certificatesigningrequests", request()), &["node"])];
-    follows(|client, informers| certificates::driver(client, informers, None), &[], steps).await;
+    assert_enqueues(|client, informers| certificates::driver(client, informers, None), &[], steps).await;
 
     let steps: [(Step, &[&str]); 1] = [(Put("validatingadmissionpolicies", named("rule")), &["rule"])];
-    follows(validatingadmissionpolicystatus::driver, &[], steps).await;
+    assert_enqueues(validatingadmissionpolicystatus::driver, &[], steps).await;
 
     let answers =
         object("one", json!({ "status": { "daemonEndpoints": { "kubeletEndpoint": { "Port": 10250 } } } }));
@@ -416,7 +423,7 @@ async fn cluster_wide_objects() {
         (Put("apiservices", api_service()), &[]),
         (Delete("apiservices", api_service()), &["v1beta1.metrics.k8s.io"]),
     ];
-    follows(metricsapi::driver, &[], steps).await;
+    assert_enqueues(metricsapi::driver, &[], steps).await;
 
     let offers = json!({ "metadata": { "annotations": { "storage.coracle.dev/local-path": "/data" } } });
     let steps: [(Step, &[&str]); 3] = [
@@ -424,5 +431,5 @@ async fn cluster_wide_objects() {
         (Put("nodes", object("one", offers.clone())), &["local-path"]),
         (Put("nodes", object("one", offers)), &[]),
     ];
-    follows(localpath::driver, &[], steps).await;
+    assert_enqueues(localpath::driver, &[], steps).await;
 }

@@ -4,7 +4,7 @@ use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::volumeprotection::{self, Snapshot};
-use coracle_plan::storage::claim::of_pod;
+use coracle_plan::storage::claim::pod_claim_names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
@@ -16,17 +16,17 @@ pub(crate) struct VolumeProtection {
 
 /// Claims and volumes are told apart by their keys: volumes have no namespace.
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<VolumeProtection> {
-    let of_claims = informers.get::<PersistentVolumeClaim>();
+    let claims = informers.get::<PersistentVolumeClaim>();
     let volumes = informers.get::<PersistentVolume>();
     let pods = informers.get::<Pod>();
     let controller =
-        VolumeProtection { claims: of_claims.clone(), volumes: volumes.clone(), pods: pods.clone() };
+        VolumeProtection { claims: claims.clone(), volumes: volumes.clone(), pods: pods.clone() };
     Driver::new(client.clone(), controller)
-        .watch(&of_claims, |change, queue| queue.add(ObjectKey::of(&**change.object())))
+        .watch(&claims, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&volumes, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&pods, |change, queue| {
             let namespace = change.object().metadata.namespace.clone().unwrap_or_default();
-            for name in of_pod(change.object()) {
+            for name in pod_claim_names(change.object()) {
                 queue.add(ObjectKey::new(namespace.clone(), name));
             }
         })

@@ -65,7 +65,10 @@ impl Bench {
         let objects = std::env::var("CORACLE_BENCH_OBJECTS").map_or(0, |n| n.parse().unwrap());
         if objects > 0 {
             let before = self.up.rss_mb();
-            many(&client, objects, |n| post(CONFIG_MAPS, &config_map(&format!("many-{n}"), 1_024))).await;
+            send_concurrently(&client, objects, |n| {
+                post(CONFIG_MAPS, &config_map(&format!("many-{n}"), 1_024))
+            })
+            .await;
             tokio::time::sleep(Duration::from_secs(10)).await;
             let more = self.up.rss_mb() - before;
             self.figures.push((format!("memory for {objects} ConfigMaps of 1 KiB (MB)"), more));
@@ -100,9 +103,9 @@ impl Bench {
         client: &Client,
         make: impl Fn(usize) -> Request<Vec<u8>> + Send + Sync + 'static,
     ) {
-        let (cpu, began) = (self.up.cpu_s(), Instant::now());
-        let times = many(client, count, make).await;
-        let (cpu, elapsed) = (self.up.cpu_s() - cpu, began.elapsed().as_secs_f64());
+        let (cpu, started_at) = (self.up.cpu_s(), Instant::now());
+        let times = send_concurrently(client, count, make).await;
+        let (cpu, elapsed) = (self.up.cpu_s() - cpu, started_at.elapsed().as_secs_f64());
         let mut add = |what: &str, value: f64| self.figures.push((format!("{name}: {what}"), value));
         add("server CPU (us)", cpu * 1e6 / count as f64);
         add("per second", count as f64 / elapsed);
@@ -168,7 +171,7 @@ impl Bench {
 }
 
 /// Sends `count` requests, [`IN_FLIGHT`] at a time; milliseconds that each took, sorted.
-async fn many(
+async fn send_concurrently(
     client: &Client,
     count: usize,
     make: impl Fn(usize) -> Request<Vec<u8>> + Send + Sync + 'static,
@@ -184,9 +187,9 @@ async fn many(
                 if n >= count {
                     return times;
                 }
-                let began = Instant::now();
+                let started_at = Instant::now();
                 client.request_text(make(n)).await.unwrap();
-                times.push(began.elapsed().as_secs_f64() * 1e3);
+                times.push(started_at.elapsed().as_secs_f64() * 1e3);
             }
         });
     }

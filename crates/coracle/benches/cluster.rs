@@ -126,13 +126,13 @@ async fn create(client: &Client, name: &str) -> (String, Instant) {
 /// When each of `wanted` pods was first seen Ready; `on_ready` is told each time.
 async fn watch_ready(
     pods: &Api<Pod>,
-    wanted: usize,
+    count: usize,
     version: &str,
     on_ready: impl Fn(),
 ) -> BTreeMap<String, Instant> {
     let mut seen = BTreeMap::new();
     let mut events = pods.watch(&WatchParams::default().timeout(290), version).await.unwrap().boxed();
-    while seen.len() < wanted {
+    while seen.len() < count {
         let event = events.try_next().await.unwrap().expect("the watch ended early");
         if let WatchEvent::Added(pod) | WatchEvent::Modified(pod) = event {
             let conditions = pod.status.and_then(|s| s.conditions).unwrap_or_default();

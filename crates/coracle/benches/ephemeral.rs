@@ -43,10 +43,10 @@ fn one_run() -> Figures {
         };
         figures.push((name.to_owned(), median((0..REPEATS).map(start))));
     }
-    let (count, began) = (number("CORACLE_BENCH_CLUSTERS", 100), Instant::now());
+    let (count, started_at) = (number("CORACLE_BENCH_CLUSTERS", 100), Instant::now());
     let starting: Vec<_> = (0..count).map(|_| std::thread::spawn(|| Up::ephemeral(&[]).1)).collect();
     let all: Vec<Up> = starting.into_iter().map(|thread| thread.join().unwrap()).collect();
-    figures.push((format!("{count} at once: all ready (ms)"), began.elapsed().as_secs_f64() * 1e3));
+    figures.push((format!("{count} at once: all ready (ms)"), started_at.elapsed().as_secs_f64() * 1e3));
     figures.push((format!("{count} at once: PSS of each (MB)"), median(all.iter().map(Up::pss_mb))));
     all.into_iter().for_each(Up::stop);
     figures
@@ -65,9 +65,9 @@ async fn prepare(kubeconfig: &Path, snapshot: &Path) -> Figures {
             let object = json!({"metadata": {"name": format!("o-{index}")}});
             create(&client, &format!("/api/v1/namespaces/default/{plural}"), object).await;
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         controls.reset_namespace("default").await.unwrap();
-        resets.push(began.elapsed().as_secs_f64() * 1e3);
+        resets.push(started_at.elapsed().as_secs_f64() * 1e3);
     }
     for index in 0..number("CORACLE_BENCH_DEFINITIONS", 50) {
         let group = format!("g{index}.example.com");
@@ -77,9 +77,9 @@ async fn prepare(kubeconfig: &Path, snapshot: &Path) -> Figures {
             create(&client, &format!("/apis/{group}/v1/namespaces/default/things"), object).await;
         }
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     controls.snapshot(snapshot).await.unwrap();
-    let taken_ms = began.elapsed().as_secs_f64() * 1e3;
+    let taken_ms = started_at.elapsed().as_secs_f64() * 1e3;
     vec![
         ("reset of a namespace (ms)".to_owned(), median(resets)),
         ("snapshot taken (ms)".to_owned(), taken_ms),

@@ -66,9 +66,9 @@ fn decisions(data: &Path, figures: &mut Figures) {
             ("Pod", "pods", pod as fn(usize) -> Value),
         ] {
             let path = format!("/api/v1/namespaces/default/{path}");
-            let before = Decided::now(&admin).await;
+            let before = DecisionTimes::now(&admin).await;
             many(&user, REQUESTS, |n| post(&path, &make(n))).await;
-            let after = Decided::now(&admin).await;
+            let after = DecisionTimes::now(&admin).await;
             let each = |took: f64| took * 1e6 / REQUESTS as f64;
             figures.push((format!("create {what}: authorization (us)"), each(after.authorization - before.authorization)));
             figures.push((format!("create {what}: admission (us)"), each(after.admission - before.admission)));
@@ -79,12 +79,12 @@ fn decisions(data: &Path, figures: &mut Figures) {
 }
 
 /// Seconds that decisions have taken since the server started.
-struct Decided {
+struct DecisionTimes {
     authorization: f64,
     admission: f64,
 }
 
-impl Decided {
+impl DecisionTimes {
     async fn now(admin: &Client) -> Self {
         let text = admin.request_text(get("/metrics")).await.unwrap();
         let sum = |name: &str| -> f64 {
@@ -103,7 +103,7 @@ fn definitions(data: &Path, figures: &mut Figures) {
     let count = std::env::var("CORACLE_BENCH_DEFINITIONS").map_or(100, |n| n.parse().unwrap());
     let (_, up) = Up::start(data, &["--agents", "0"]);
     up.stop();
-    let (before_ms, before_mb, up) = started(data);
+    let (before_ms, before_mb, up) = measure_startup(data);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let began = Instant::now();
     runtime.block_on(async {
@@ -115,14 +115,14 @@ fn definitions(data: &Path, figures: &mut Figures) {
     });
     drop(runtime);
     up.stop();
-    let (after_ms, after_mb, up) = started(data);
+    let (after_ms, after_mb, up) = measure_startup(data);
     up.stop();
     figures.push((format!("{count} definitions: more time to ready (ms)"), after_ms - before_ms));
     figures.push((format!("{count} definitions: more memory (MB)"), after_mb - before_mb));
 }
 
 /// Time to ready, memory a while later, and the program.
-fn started(data: &Path) -> (f64, f64, Up) {
+fn measure_startup(data: &Path) -> (f64, f64, Up) {
     let mut times: Vec<f64> = (0..4)
         .map(|_| {
             let (ms, up) = Up::start(data, &["--agents", "0"]);

@@ -55,13 +55,13 @@ async fn main() {
     };
     stream::iter(0..count).for_each_concurrent(STARTS_MAX, create).await;
 
-    let (pki, began) = (Pki::load_or_create(Some(&first.join("pki"))).unwrap(), Instant::now());
+    let (pki, started_at) = (Pki::load_or_create(Some(&first.join("pki"))).unwrap(), Instant::now());
     let agents = stream::iter(0..count).map(|index| agent(&pki, name(index), urls.clone()));
     let agents: Vec<(Uplink, kube::Client)> = agents.buffer_unordered(STARTS_MAX).collect().await;
     let at = |url: &String| agents.iter().filter(|(uplink, _)| uplink.master().as_ref() == Some(url)).count();
     println!(
         "{count} agents in {:.1?}; by master: {:?}",
-        began.elapsed(),
+        started_at.elapsed(),
         urls.iter().map(at).collect::<Vec<_>>()
     );
     let cpu_s = |masters: &[Master]| masters.iter().map(|master| up::cpu_s(master.0.id())).sum::<f64>();
@@ -73,7 +73,7 @@ async fn main() {
     let (lost, others): (Vec<_>, Vec<_>) =
         agents.iter().zip(&homes).partition(|(_, home)| home.as_ref() == Some(&urls[0]));
     drop(masters.remove(0));
-    let (began, mut writes) = (Instant::now(), Vec::new());
+    let (started_at, mut writes) = (Instant::now(), Vec::new());
     let is_back = async |(uplink, client): &(Uplink, kube::Client)| {
         while uplink.master().is_none_or(|url| url == urls[0]) || client.apiserver_version().await.is_err() {
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -84,7 +84,7 @@ async fn main() {
         _ = futures::future::join_all(lost.iter().map(|(agent, _)| is_back(agent))) => {}
         () = write_steadily(admin, &mut writes) => {}
     }
-    println!("{} agents lost their master and were back after {:.1?}", lost.len(), began.elapsed());
+    println!("{} agents lost their master and were back after {:.1?}", lost.len(), started_at.elapsed());
     let moved = others.iter().filter(|((uplink, _), home)| uplink.master() != **home).count();
     println!("{moved} others left a master that lives");
     let Some((first, later)) = writes.split_first() else { return };
@@ -130,7 +130,7 @@ async fn agent(pki: &Pki, name: String, masters: Vec<String>) -> (Uplink, kube::
     };
     let uplink = Uplink::start(config, never.clone());
     let (servers, follower) = (ApiServers::via_uplink(uplink.clone()), uplink.clone());
-    tokio::spawn(async move { follower.follow_directory(|_| {}).await });
+    tokio::spawn(async move { follower.watch_directory(|_| {}).await });
     let node = coracle_client::remote_over(&servers, tls.clone(), None, "bench").unwrap();
     let proxy = coracle_client::remote_as(&servers, tls, "system:kube-proxy", "bench").unwrap();
     let (own, routing) = (Informers::new(node.clone(), never.clone()), Informers::new(proxy, never));
@@ -147,11 +147,11 @@ async fn write_steadily(client: kube::Client, times: &mut Vec<f64>) {
     let maps: Api<ConfigMap> = Api::default_namespaced(client);
     let map = serde_json::from_value(json!({"metadata": {"generateName": "load-"}})).unwrap();
     loop {
-        let began = Instant::now();
+        let started_at = Instant::now();
         while maps.create(&Default::default(), &map).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        times.push(began.elapsed().as_secs_f64() * 1e3);
+        times.push(started_at.elapsed().as_secs_f64() * 1e3);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -118,7 +118,7 @@ fn proxying(nginx: &Nginx) -> Figures {
     // The gateway takes no more than half of the files that it may have open.
     let count = IDLE_CONNECTIONS
         .min(getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize / 2 - 10));
-    let idle: Vec<TcpStream> = (0..count).map(|_| ask("a").unwrap().1).collect();
+    let idle: Vec<TcpStream> = (0..count).map(|_| send_request("a").unwrap().1).collect();
     std::thread::sleep(Duration::from_secs(4));
     figures.push((format!("{} idle connections (MB)", idle.len()), cluster.up.rss_mb() - before));
     drop(idle);
@@ -168,9 +168,9 @@ fn waking() -> Figures {
     until(|| cluster.cpu_percent() < 10.0);
     let wake = |number| {
         std::thread::sleep(Duration::from_millis(50));
-        let began = Instant::now();
+        let started_at = Instant::now();
         assert_eq!(get(&format!("app-{number}")), Some(200));
-        began.elapsed().as_secs_f64() * 1e3
+        started_at.elapsed().as_secs_f64() * 1e3
     };
     let mut times: Vec<f64> = (0..WAKES).map(wake).collect();
     times.sort_by(f64::total_cmp);
@@ -227,18 +227,18 @@ fn status(mut stream: TcpStream) -> Option<(u16, TcpStream)> {
     Some((str::from_utf8(answer[..length].get(9..12)?).ok()?.parse().ok()?, stream))
 }
 
-fn ask(host: &str) -> Option<(u16, TcpStream)> {
+fn send_request(host: &str) -> Option<(u16, TcpStream)> {
     status(send(host)?)
 }
 
 fn get(host: &str) -> Option<u16> {
-    Some(ask(host)?.0)
+    Some(send_request(host)?.0)
 }
 
 fn until(is_so: impl Fn() -> bool) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     while !is_so() {
-        assert!(began.elapsed() < Duration::from_secs(300), "it does not come about");
+        assert!(started_at.elapsed() < Duration::from_secs(300), "it does not come about");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -33,15 +33,15 @@ fn one_run() -> Figures {
     let (nodes, pods) = (number("CORACLE_BENCH_NODES", 5000), number("CORACLE_BENCH_PODS", 10_000));
     let mut figures = idle(nodes);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    for sort in ["plain", "topology spread", "anti-affinity"] {
+    for workload in ["plain", "topology spread", "anti-affinity"] {
         let (_, up, kubeconfig) = Up::ephemeral(&["--fake-nodes", &nodes.to_string()]);
         std::thread::sleep(SETTLE);
         let before = up.cpu_s();
-        let (bound_s, running_s) = runtime.block_on(place(&kubeconfig, sort, pods, nodes));
-        figures.push((format!("{sort}: bound (pods/s)"), pods as f64 / bound_s));
-        figures.push((format!("{sort}: Running (pods/s)"), pods as f64 / running_s));
-        figures.push((format!("{sort}: CPU per pod (ms)"), (up.cpu_s() - before) * 1e3 / pods as f64));
-        figures.push((format!("{sort}: RSS (MB)"), up.rss_mb()));
+        let (bound_s, running_s) = runtime.block_on(schedule_pods(&kubeconfig, workload, pods, nodes));
+        figures.push((format!("{workload}: bound (pods/s)"), pods as f64 / bound_s));
+        figures.push((format!("{workload}: Running (pods/s)"), pods as f64 / running_s));
+        figures.push((format!("{workload}: CPU per pod (ms)"), (up.cpu_s() - before) * 1e3 / pods as f64));
+        figures.push((format!("{workload}: RSS (MB)"), up.rss_mb()));
         up.stop();
     }
     figures
@@ -64,20 +64,20 @@ fn idle(nodes: usize) -> Figures {
 }
 
 /// Seconds until all pods are bound, and until all are Running.
-async fn place(kubeconfig: &Path, sort: &str, pods: usize, nodes: usize) -> (f64, f64) {
+async fn schedule_pods(kubeconfig: &Path, workload: &str, pods: usize, nodes: usize) -> (f64, f64) {
     let client = coracle_client::remote(kubeconfig, "bench").await.unwrap();
     let groups = pods.div_ceil(number("CORACLE_BENCH_GROUP", 1000).min(nodes));
-    let began = Instant::now();
+    let started_at = Instant::now();
     let create = async |index: usize| {
-        let body = pod(sort, index, index % groups).to_string().into_bytes();
+        let body = pod(workload, index, index % groups).to_string().into_bytes();
         let request = Request::post(PODS).header("content-type", "application/json").body(body);
         client.request_text(request.unwrap()).await.unwrap();
     };
     futures::stream::iter(0..pods).for_each_concurrent(IN_FLIGHT, create).await;
     until_none(&client, "spec.nodeName%3D").await;
-    let bound_s = began.elapsed().as_secs_f64();
+    let bound_s = started_at.elapsed().as_secs_f64();
     until_none(&client, "status.phase%3DPending").await;
-    (bound_s, began.elapsed().as_secs_f64())
+    (bound_s, started_at.elapsed().as_secs_f64())
 }
 
 /// Waits until no pod has these fields. A watch would take more of the machine than the question.
@@ -92,17 +92,17 @@ async fn until_none(client: &Client, fields: &str) {
     }
 }
 
-fn pod(sort: &str, index: usize, group: usize) -> Value {
+fn pod(workload: &str, index: usize, group: usize) -> Value {
     let labels = json!({"app": format!("app-{group}")});
     let requests = json!({"cpu": "100m", "memory": "100Mi"});
     let mut spec =
         json!({"containers": [{"name": "c", "image": "app:v1", "resources": {"requests": requests}}]});
-    if sort == "topology spread" {
+    if workload == "topology spread" {
         spec["topologySpreadConstraints"] = json!([{
             "maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "DoNotSchedule",
             "labelSelector": {"matchLabels": labels},
         }]);
-    } else if sort == "anti-affinity" {
+    } else if workload == "anti-affinity" {
         let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": labels}});
         spec["affinity"] =
             json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});

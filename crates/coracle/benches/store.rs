@@ -43,7 +43,7 @@ const CLIENTS_PER_CONNECTION: usize = 10;
 const WATCHERS: usize = 100;
 
 #[derive(Clone, Copy)]
-enum Work {
+enum Workload {
     Put,
     /// Compares a key's revision, then writes it and reads another.
     Txn,
@@ -53,19 +53,19 @@ enum Work {
     PutWatched,
 }
 
-const WORKLOADS: [(&str, Work, usize); 12] = [
-    ("put, 1 client", Work::Put, 1),
-    ("put, 64 clients", Work::Put, 64),
-    ("put, 1024 clients", Work::Put, 1024),
-    ("txn, 1 client", Work::Txn, 1),
-    ("txn, 64 clients", Work::Txn, 64),
-    ("txn, 1024 clients", Work::Txn, 1024),
-    ("get, 1 client", Work::Get, 1),
-    ("get, 64 clients", Work::Get, 64),
-    ("get, 1024 clients", Work::Get, 1024),
-    ("serializable get, 64 clients", Work::GetSerializable, 64),
-    ("serializable get, 1024 clients", Work::GetSerializable, 1024),
-    ("put with 100 watchers, 64 clients", Work::PutWatched, 64),
+const WORKLOADS: [(&str, Workload, usize); 12] = [
+    ("put, 1 client", Workload::Put, 1),
+    ("put, 64 clients", Workload::Put, 64),
+    ("put, 1024 clients", Workload::Put, 1024),
+    ("txn, 1 client", Workload::Txn, 1),
+    ("txn, 64 clients", Workload::Txn, 64),
+    ("txn, 1024 clients", Workload::Txn, 1024),
+    ("get, 1 client", Workload::Get, 1),
+    ("get, 64 clients", Workload::Get, 64),
+    ("get, 1024 clients", Workload::Get, 1024),
+    ("serializable get, 64 clients", Workload::GetSerializable, 64),
+    ("serializable get, 1024 clients", Workload::GetSerializable, 1024),
+    ("put with 100 watchers, 64 clients", Workload::PutWatched, 64),
 ];
 
 fn main() {
@@ -84,12 +84,12 @@ fn main() {
             Server::coracle(&dir.path().join(format!("c{run}"))),
             Server::etcd(&dir.path().join(format!("e{run}"))),
         ];
-        for (at, (name, work, clients)) in WORKLOADS.iter().enumerate() {
+        for (at, (name, workload, clients)) in WORKLOADS.iter().enumerate() {
             if !name.starts_with(&only) {
                 continue;
             }
             for server in &servers {
-                let figures = runtime.block_on(measure(server, *work, *clients));
+                let figures = runtime.block_on(measure(server, *workload, *clients));
                 println!("run {}: {name}: {}: {figures}", run + 1, server.name);
                 table.entry((at, server.name)).or_default().push(figures);
             }
@@ -164,9 +164,9 @@ impl Server {
             .spawn()
             .unwrap();
         let address = url.trim_start_matches("http://").to_owned();
-        let began = Instant::now();
+        let started_at = Instant::now();
         while std::net::TcpStream::connect(&address).is_err() {
-            assert!(began.elapsed() < Duration::from_secs(30), "etcd does not start");
+            assert!(started_at.elapsed() < Duration::from_secs(30), "etcd does not start");
             std::thread::sleep(Duration::from_millis(20));
         }
         std::thread::sleep(Duration::from_secs(1));
@@ -189,22 +189,22 @@ impl Drop for Server {
     }
 }
 
-async fn measure(server: &Server, work: Work, clients: usize) -> Figures {
-    let connecting = (0..clients.div_ceil(CLIENTS_PER_CONNECTION)).map(|_| Caller::connect(&server.url));
+async fn measure(server: &Server, workload: Workload, clients: usize) -> Figures {
+    let connecting = (0..clients.div_ceil(CLIENTS_PER_CONNECTION)).map(|_| GrpcClient::connect(&server.url));
     let callers = join_all(connecting).await;
-    let watchers = match work {
-        Work::PutWatched => watch(&server.url).await,
+    let watchers = match workload {
+        Workload::PutWatched => watch(&server.url).await,
         _ => Vec::new(),
     };
     let next = Arc::new(AtomicU64::new(1));
-    let (began, cpu) = (Instant::now(), server.cpu_s());
-    let until = began + WINDOW;
+    let (started_at, cpu) = (Instant::now(), server.cpu_s());
+    let until = started_at + WINDOW;
     let running = (0..clients).map(|n| {
         let (caller, next) = (callers[n % callers.len()].clone(), next.clone());
-        tokio::spawn(one_client(caller, work, next, until))
+        tokio::spawn(run_client(caller, workload, next, until))
     });
     let mut times: Vec<f64> = join_all(running).await.into_iter().flat_map(Result::unwrap).collect();
-    let (elapsed, cpu) = (began.elapsed().as_secs_f64(), server.cpu_s() - cpu);
+    let (elapsed, cpu) = (started_at.elapsed().as_secs_f64(), server.cpu_s() - cpu);
     watchers.into_iter().for_each(|watcher| watcher.abort());
     times.sort_by(f64::total_cmp);
     let count = times.len();
@@ -219,12 +219,12 @@ async fn measure(server: &Server, work: Work, clients: usize) -> Figures {
 /// A connection of the load: gRPC on bare HTTP/2. A client that does more takes most of the cores
 /// for itself, and then both servers look alike.
 #[derive(Clone)]
-struct Caller {
+struct GrpcClient {
     url: Arc<str>,
     requests: h2::client::SendRequest<Bytes>,
 }
 
-impl Caller {
+impl GrpcClient {
     async fn connect(url: &str) -> Self {
         let stream = tokio::net::TcpStream::connect(url.trim_start_matches("http://")).await.unwrap();
         stream.set_nodelay(true).unwrap();
@@ -257,20 +257,25 @@ impl Caller {
 }
 
 /// Milliseconds that each operation took.
-async fn one_client(caller: Caller, work: Work, next: Arc<AtomicU64>, until: Instant) -> Vec<f64> {
+async fn run_client(
+    caller: GrpcClient,
+    workload: Workload,
+    next: Arc<AtomicU64>,
+    until: Instant,
+) -> Vec<f64> {
     let mut times = Vec::new();
     while Instant::now() < until {
         let n = next.fetch_add(1, Ordering::Relaxed);
         // Spread over the keys, the same way for both servers.
         let key = format!("/bench/{:08}", n.wrapping_mul(2_654_435_761) % KEYS).into_bytes();
-        let began = Instant::now();
-        match work {
-            Work::Put | Work::PutWatched => caller.call("Put", &put(key)).await,
-            Work::Txn => caller.call("Txn", &txn(key)).await,
-            Work::Get => caller.call("Range", &get(key, false)).await,
-            Work::GetSerializable => caller.call("Range", &get(key, true)).await,
+        let started_at = Instant::now();
+        match workload {
+            Workload::Put | Workload::PutWatched => caller.call("Put", &put(key)).await,
+            Workload::Txn => caller.call("Txn", &txn(key)).await,
+            Workload::Get => caller.call("Range", &get(key, false)).await,
+            Workload::GetSerializable => caller.call("Range", &get(key, true)).await,
         }
-        times.push(began.elapsed().as_secs_f64() * 1e3);
+        times.push(started_at.elapsed().as_secs_f64() * 1e3);
     }
     times
 }

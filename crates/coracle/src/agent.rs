@@ -100,10 +100,10 @@ impl Agent {
         clock: Clock,
     ) -> Result<Self> {
         let mut names = std::collections::HashSet::new();
-        if let Some(twice) = config.settings.devices.iter().find(|device| !names.insert(&device.name)) {
-            anyhow::bail!("--device names {} twice: each device needs a name of its own", twice.name);
+        if let Some(duplicate) = config.settings.devices.iter().find(|device| !names.insert(&device.name)) {
+            anyhow::bail!("--device names {} twice: each device needs a name of its own", duplicate.name);
         }
-        crate::datadir::make_private(&config.dir)?;
+        crate::datadir::create_private_dir(&config.dir)?;
         let (stop, runtime_stop) = (CancellationToken::new(), CancellationToken::new());
         let (mut tasks, mut runtime_tasks) = (Tasks::default(), Tasks::default());
 
@@ -117,7 +117,7 @@ impl Agent {
                     node_name: &config.node_name,
                     node_ip: config.node_ip,
                     dir: &config.dir,
-                    shares_host: config.settings.allow_host_network,
+                    allow_host_network: config.settings.allow_host_network,
                     exposed_host_ports: &config.settings.exposed_host_ports,
                     allow_privileged: config.settings.allow_host_path,
                     joined: Some(JoinedCluster {
@@ -185,8 +185,8 @@ impl Agent {
     /// Waits until a part ends although nobody told it to.
     pub async fn failed(&mut self) -> anyhow::Error {
         let error = tokio::select! {
-            error = self.tasks.first_end() => error,
-            error = self.runtime_tasks.first_end() => error,
+            error = self.tasks.first_exit() => error,
+            error = self.runtime_tasks.first_exit() => error,
         };
         error.context(format!("node {}", self.node_name))
     }
@@ -229,7 +229,7 @@ pub(crate) struct RuntimeConfig<'a> {
     /// The node's directory; made private already.
     pub(crate) dir: &'a Path,
     /// Whether pods may listen and connect as this machine does.
-    pub(crate) shares_host: bool,
+    pub(crate) allow_host_network: bool,
     /// Ports of this machine's loopback that pods may reach.
     pub(crate) exposed_host_ports: &'a [u16],
     /// Whether containers may be privileged, as those often say which mount directories of the host.
@@ -278,7 +278,7 @@ impl RuntimeConfig<'_> {
         let fabric = Fabric::new(coracle_network::Config {
             tunnel: self.joined.map(tunnel).transpose()?,
             egress: Egress::Allow,
-            shares_host: self.shares_host,
+            allow_host_network: self.allow_host_network,
             exposed_host_ports: self.exposed_host_ports.to_vec(),
             ..coracle_network::Config::new(self.node_name, self.node_ip)
         })
@@ -287,7 +287,7 @@ impl RuntimeConfig<'_> {
 
         if let Some(to) = self.joined {
             let masters = to.servers.clone();
-            images.join(masters.dialer(), client(to)?, move || masters.urls());
+            images.set_cluster_registry(masters.dialer(), client(to)?, move || masters.urls());
         }
         let runtime = coracle_runtime::Config {
             socket: self.socket(),

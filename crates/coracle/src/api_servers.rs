@@ -9,7 +9,7 @@ use coracle_plan::services::HOST_ADDRESS;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio_util::sync::CancellationToken;
 
-use crate::datadir::{make_private, write_private};
+use crate::datadir::{create_private_dir, write_private};
 
 /// URLs, one a line, the one that was used last first.
 const FILE: &str = "servers";
@@ -22,8 +22,8 @@ const SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
 /// When one of `urls` is no URL of an API server. A file that cannot be read is not needed.
 pub fn load<T: AsRef<str>>(dir: &Path, urls: &[T]) -> Result<ApiServers> {
     let servers = ApiServers::new(urls)?;
-    let kept = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
-    servers.add_discovered(kept.lines().filter_map(|url| url.strip_prefix("https://")));
+    let saved = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
+    servers.add_discovered(saved.lines().filter_map(|url| url.strip_prefix("https://")));
     Ok(servers)
 }
 
@@ -31,7 +31,7 @@ pub fn load<T: AsRef<str>>(dir: &Path, urls: &[T]) -> Result<ApiServers> {
 ///
 /// # Errors
 /// None: a worker whose disk is full still knows them until it ends.
-pub async fn follow(
+pub async fn watch(
     servers: ApiServers,
     informers: Informers,
     dir: PathBuf,
@@ -52,23 +52,23 @@ pub async fn follow(
         if ObjectKey::of(&*slice) != ObjectKey::new("default", "kubernetes") {
             continue;
         }
-        if servers.add_discovered(listed(&slice).iter().map(String::as_str))
-            && let Err(error) = keep(&servers, &dir)
+        if servers.add_discovered(master_addresses(&slice).iter().map(String::as_str))
+            && let Err(error) = save(&servers, &dir)
         {
             tracing::warn!(error = format!("{error:#}"), "the list of masters is not kept");
         }
     }
 }
 
-fn keep(servers: &ApiServers, dir: &Path) -> Result<()> {
-    make_private(dir)?;
+fn save(servers: &ApiServers, dir: &Path) -> Result<()> {
+    create_private_dir(dir)?;
     let path = dir.join(FILE);
     write_private(&path, &(servers.urls().join("\n") + "\n")).with_context(|| path.display().to_string())
 }
 
 /// `HOST:PORT` of each master. Other Kubernetes API servers are on their hosts' own network and have no
 /// annotation: their endpoints are their addresses.
-fn listed(slice: &EndpointSlice) -> Vec<String> {
+fn master_addresses(slice: &EndpointSlice) -> Vec<String> {
     let annotations = slice.metadata.annotations.as_ref();
     if let Some(hosts) = annotations.and_then(|all| all.get(HOST_ADDRESS)) {
         return hosts.split(',').map(|host| host.trim().to_owned()).collect();
@@ -98,9 +98,9 @@ mod tests {
     #[test]
     fn masters_are_where_their_hosts_are() {
         let ours = slice(json!({ HOST_ADDRESS: "192.0.2.1:6443,192.0.2.2:7443" }), "10.127.255.1");
-        assert_eq!(listed(&ours), ["192.0.2.1:6443", "192.0.2.2:7443"]);
-        assert_eq!(listed(&slice(json!(null), "192.0.2.7")), ["192.0.2.7:6443"]);
-        assert_eq!(listed(&slice(json!(null), "2001:db8::1")), ["[2001:db8::1]:6443"]);
+        assert_eq!(master_addresses(&ours), ["192.0.2.1:6443", "192.0.2.2:7443"]);
+        assert_eq!(master_addresses(&slice(json!(null), "192.0.2.7")), ["192.0.2.7:6443"]);
+        assert_eq!(master_addresses(&slice(json!(null), "2001:db8::1")), ["[2001:db8::1]:6443"]);
     }
 
     #[test]
@@ -108,7 +108,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let servers = load(dir.path(), &["https://a:1"]).unwrap();
         servers.add_discovered(["b:2"]);
-        keep(&servers, dir.path()).unwrap();
+        save(&servers, dir.path()).unwrap();
         assert_eq!(
             load(dir.path(), &["https://c:3"]).unwrap().urls(),
             ["https://c:3", "https://a:1", "https://b:2"]

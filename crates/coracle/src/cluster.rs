@@ -23,15 +23,15 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::{Agent, AgentClients, AgentConfig, node_credential};
 use crate::cli::{AcmeArgs, ConsoleArgs, RegistryArgs, SecurityArgs};
 use crate::controls::TestTools;
-use crate::datadir::{DataDir, make_private};
-use crate::images::{open_ephemeral_images, open_images, puller, pulls};
+use crate::datadir::{DataDir, create_private_dir};
+use crate::images::{open_ephemeral_images, open_image_pulls, open_images, puller};
 use crate::joining::NodeIdentity;
-use crate::masters::{Invitation, Masters, PeerAddress, Record};
+use crate::masters::{JoinTarget, MemberRecord, PeerAddress, Peering};
 use crate::nodes::{RealNode, run_fake, run_real};
 use crate::overrides::Overrides;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
-use crate::server::{Server, ServerConfig, agent};
+use crate::server::{Server, ServerConfig, user_agent};
 use crate::snapshot::{Files, Snapshot};
 use crate::store::Datastore;
 use crate::switches::{Switch, Switches};
@@ -185,7 +185,7 @@ impl Cluster {
             node_ports: None,
             renewals_stop: CancellationToken::new(),
             images,
-            image_pulls: pulls(dir.path()),
+            image_pulls: open_image_pulls(dir.path()),
             node_ip: config.node_ip,
             settings: config.node.clone(),
             gateway: config.gateway.clone(),
@@ -262,7 +262,7 @@ impl Cluster {
     /// Waits until a component ends although nobody told it to.
     pub async fn failed(&mut self) -> anyhow::Error {
         let masters = self.servers.iter_mut().map(|s| Box::pin(s.failed()) as BoxFuture<'_, _>);
-        let nodes = [Box::pin(self.nodes.first_end()) as BoxFuture<'_, _>];
+        let nodes = [Box::pin(self.nodes.first_exit()) as BoxFuture<'_, _>];
         let (error, ..) = select_all(masters.chain(nodes)).await;
         error
     }
@@ -282,7 +282,7 @@ impl Cluster {
     async fn bring_up(&mut self, config: &ClusterConfig, progress: Progress) -> Result<()> {
         let no_groups: [&str; 0] = [];
         let user = UserInfo::new("system:kube-proxy", no_groups);
-        let proxy = self.server().client(user, &agent("proxy"));
+        let proxy = self.server().client(user, &user_agent("proxy"));
         let (mut renewals, mut switches) = (Renewals::default(), Vec::new());
         for index in 0..u32::from(config.agents) {
             switches.push(self.start_agent(index, proxy.clone(), &mut renewals).await?);
@@ -298,10 +298,12 @@ impl Cluster {
         if config.agents == 0 && config.overrides.controllers.has("serviceaccount") {
             // A real node is Ready by a controller's work; without one nothing says yet that they run.
             let accounts: Api<ServiceAccount> = Api::default_namespaced(self.admin_client());
-            let furnished =
+            let account_created =
                 await_condition(accounts, "default", |account: Option<&ServiceAccount>| account.is_some());
-            self.unless_failed(async { furnished.await.context("waiting for the default ServiceAccount") })
-                .await?;
+            self.unless_failed(async {
+                account_created.await.context("waiting for the default ServiceAccount")
+            })
+            .await?;
         }
         progress.done("nodes are Ready");
         Ok(())
@@ -310,7 +312,7 @@ impl Cluster {
     async fn start_fake_nodes(&mut self, config: &ClusterConfig) -> Result<()> {
         let user = UserInfo::new("system:kube-fake-nodes", [UserInfo::MASTERS]);
         let (client, informers) =
-            (self.server().client(user, &agent("kubelet")), self.server().informers().clone());
+            (self.server().client(user, &user_agent("kubelet")), self.server().informers().clone());
         let nodes = Arc::new(FakeNodes::new(config.fake_spec.clone(), client, informers, self.clock.clone()));
         let mut starting = futures::stream::FuturesUnordered::new();
         for index in 0..config.fake_nodes {
@@ -318,8 +320,8 @@ impl Cluster {
                 self.unless_failed(async { Ok(starting.next().await) }).await?;
             }
             let switch = self.switches.add(FakeNodes::name(index));
-            let life = (self.clock.clone(), self.nodes_stop.child_token());
-            self.nodes.spawn("a fake node", run_fake(Arc::clone(&nodes), index, switch.clone(), life));
+            let lifecycle = (self.clock.clone(), self.nodes_stop.child_token());
+            self.nodes.spawn("a fake node", run_fake(Arc::clone(&nodes), index, switch.clone(), lifecycle));
             starting.push(async move { switch.started().await });
         }
         self.unless_failed(async { Ok(starting.count().await) }).await
@@ -336,7 +338,7 @@ impl Cluster {
         let node = UserInfo::new(format!("system:node:{node_name}"), ["system:nodes"]);
         let name = node_name.clone();
         let identity =
-            renewals.issued_by(self.server().pki(), move |pki| node_credential(pki, &name, node_ip))?;
+            renewals.issue_with(self.server().pki(), move |pki| node_credential(pki, &name, node_ip))?;
         let config = AgentConfig {
             node_ip,
             listens: true,
@@ -353,7 +355,7 @@ impl Cluster {
         };
         let informers = self.server().informers();
         let clients = AgentClients {
-            node: self.server().client(node, &agent("kubelet")),
+            node: self.server().client(node, &user_agent("kubelet")),
             proxy,
             proxy_informers: informers.clone(),
             directory: None,
@@ -374,8 +376,8 @@ impl Cluster {
         };
         let started = (node.start)().await?;
         self.node_ports = self.node_ports.take().or_else(|| started.node_port_states());
-        let life = (self.clock.clone(), self.nodes_stop.clone());
-        self.nodes.spawn("a node", run_real(started, node, switch.clone(), life));
+        let lifecycle = (self.clock.clone(), self.nodes_stop.clone());
+        self.nodes.spawn("a node", run_real(started, node, switch.clone(), lifecycle));
         Ok(switch)
     }
 
@@ -397,7 +399,7 @@ async fn start_servers(
     progress: Progress,
 ) -> Result<Vec<Server>> {
     let peers = PeerAddress { listen: SocketAddr::new(config.bind, 0), advertise: config.bind };
-    let server = |index: u16, masters: Masters| ServerConfig {
+    let server = |index: u16, peering: Peering| ServerConfig {
         dir: master_dir(dir.path(), index),
         ephemeral: config.ephemeral,
         listen: SocketAddr::new(config.bind, if index == 0 { config.port } else { 0 }),
@@ -405,7 +407,7 @@ async fn start_servers(
         controllers: true,
         datastore: config.datastore.clone(),
         name: if index == 0 { crate::host_name() } else { format!("{}-{}", crate::host_name(), index + 1) },
-        masters,
+        peering,
         etcd_listen: None,
         quota_bytes: 0,
         security: config.security.clone(),
@@ -421,17 +423,18 @@ async fn start_servers(
         },
     };
     if config.servers <= 1 {
-        return Ok(vec![Server::start(server(0, Masters::Alone), progress).await?]);
+        return Ok(vec![Server::start(server(0, Peering::Alone), progress).await?]);
     }
-    let mut known = Vec::new();
+    let mut existing = Vec::new();
     for index in 0..config.servers {
         let path = master_dir(dir.path(), index);
-        make_private(&path)?;
-        if index == 0 || (!config.ephemeral && Record::load(&path)?.is_some()) {
-            known.push(index);
+        create_private_dir(&path)?;
+        if index == 0 || (!config.ephemeral && MemberRecord::load(&path)?.is_some()) {
+            existing.push(index);
         }
     }
-    let starting = known.iter().map(|&index| Server::start(server(index, Masters::Peers(peers)), progress));
+    let starting =
+        existing.iter().map(|&index| Server::start(server(index, Peering::Peers(peers)), progress));
     let mut servers = Vec::new();
     let mut failure = None;
     for started in join_all(starting).await {
@@ -440,13 +443,13 @@ async fn start_servers(
             Err(error) => failure = Some(error),
         }
     }
-    for index in (0..config.servers).filter(|index| !known.contains(index)) {
-        let Some(admission) = servers.first().and_then(Server::admission).cloned() else { break };
+    for index in (0..config.servers).filter(|index| !existing.contains(index)) {
+        let Some(membership_api) = servers.first().and_then(Server::membership_api).cloned() else { break };
         if failure.is_some() {
             break;
         }
-        let masters = Masters::Join(peers, Invitation::Here(admission));
-        match Server::start(server(index, masters), progress).await {
+        let peering = Peering::Join(peers, JoinTarget::InProcess(membership_api));
+        match Server::start(server(index, peering), progress).await {
             Ok(server) => servers.push(server),
             Err(error) => failure = Some(error.context(format!("master {}", index + 1))),
         }

@@ -59,8 +59,8 @@ impl Console {
     }
 
     /// A code with which the administrator signs in once.
-    pub(crate) fn first_code(&self, admin: UserInfo) -> String {
-        self.0.first_code(admin)
+    pub(crate) fn startup_code(&self, admin: UserInfo) -> String {
+        self.0.startup_code(admin)
     }
 }
 
@@ -79,9 +79,11 @@ fn oidc(arguments: &ConsoleArgs, configuration: Option<&str>) -> Result<Option<O
         let audiences = issuer["audiences"].as_array().into_iter().flatten();
         audiences.filter_map(move |audience| Some((issuer, audience.as_str()?)))
     });
-    let wanted = arguments.console_oidc_client_id.as_deref();
-    let Some((issuer, client_id)) = clients.find(|(_, id)| wanted.is_none_or(|wanted| wanted == *id)) else {
-        ensure!(wanted.is_none(), "--console-oidc-client-id is no audience in --authentication-config");
+    let requested = arguments.console_oidc_client_id.as_deref();
+    let Some((issuer, client_id)) =
+        clients.find(|(_, id)| requested.is_none_or(|requested| requested == *id))
+    else {
+        ensure!(requested.is_none(), "--console-oidc-client-id is no audience in --authentication-config");
         return Ok(None);
     };
     let text = |key: &str| issuer[key].as_str().unwrap_or_default().to_owned();
@@ -107,24 +109,24 @@ impl Frontend for Console {
         Service::serves(parts)
     }
 
-    fn answer(&self, backend: Backend, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
-        self.0.answer(Arc::new(Api(backend)), request)
+    fn handle(&self, backend: Backend, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        self.0.handle(Arc::new(Api(backend)), request)
     }
 }
 
 impl TokenAuthenticator for Console {
     fn user_of<'a>(&'a self, token: &'a str) -> Option<BoxFuture<'a, Result<UserInfo, Status>>> {
-        self.0.user_of(token)
+        self.0.authenticate(token)
     }
 }
 
 struct Api(Backend);
 
 impl ApiServer for Api {
-    fn identify<'a>(&'a self, parts: &'a Parts) -> BoxFuture<'a, Result<Caller, Status>> {
+    fn authenticate<'a>(&'a self, parts: &'a Parts) -> BoxFuture<'a, Result<Caller, Status>> {
         Box::pin(async move {
-            let (user, proof) = self.0.identify(parts).await?;
-            let credential = match proof {
+            let (user, method) = self.0.identify(parts).await?;
+            let credential = match method {
                 AuthenticationMethod::Token(token) => Credential::Token(token),
                 AuthenticationMethod::Certificate(not_after_s) => Credential::Certificate { not_after_s },
                 AuthenticationMethod::Impersonation => Credential::Impersonation,

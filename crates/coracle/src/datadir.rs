@@ -33,9 +33,9 @@ pub const FORMAT: u32 = 1;
 pub(crate) const OLDEST_READER: u32 = 1;
 
 /// How long a start waits for the lock of a process that is on its way out.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often it tries meanwhile.
-const LOCK_PAUSE: Duration = Duration::from_millis(5);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -140,7 +140,7 @@ pub(crate) fn lock(path: &Path) -> Result<File, Error> {
         .mode(0o600)
         .open(path.join("LOCK"))
         .map_err(io("opening LOCK"))?;
-    if !lock_soon(&lock) {
+    if !lock_with_timeout(&lock) {
         let mut pid = String::new();
         // Only for the message: an unreadable pid is shown as `?`.
         let _ = lock.read_to_string(&mut pid);
@@ -176,19 +176,19 @@ pub fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
 ///
 /// # Errors
 /// [`Error::Io`] with the path.
-pub fn make_private(path: &Path) -> Result<(), Error> {
+pub fn create_private_dir(path: &Path) -> Result<(), Error> {
     let failed = |source| Error::Io { dir: path.to_owned(), what: "creating it", source };
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)
 }
 
 /// Takes the lock, waiting a moment for a process that was just killed and still dies.
-fn lock_soon(lock: &File) -> bool {
-    let patience = Instant::now() + LOCK_PATIENCE;
+fn lock_with_timeout(lock: &File) -> bool {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     while flock(lock, FlockOperation::NonBlockingLockExclusive).is_err() {
-        if Instant::now() >= patience {
+        if Instant::now() >= deadline {
             return false;
         }
-        std::thread::sleep(LOCK_PAUSE);
+        std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
     true
 }
@@ -227,7 +227,7 @@ mod tests {
         assert!(matches!(&refused, Error::Locked { pid, .. } if *pid == std::process::id().to_string()));
         // One that ends meanwhile is waited for.
         let ending = std::thread::spawn(move || {
-            std::thread::sleep(LOCK_PATIENCE / 10);
+            std::thread::sleep(LOCK_TIMEOUT / 10);
             drop(first);
         });
         DataDir::open(dir.path()).unwrap();

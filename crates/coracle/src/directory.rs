@@ -15,14 +15,14 @@ use tokio_util::sync::CancellationToken;
 /// Keeps a master's directory as the Nodes are, from its first uplink until `stop`.
 pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationToken) -> Result<()> {
     let publishing = async {
-        hub.dialled().await;
+        hub.wait_for_remote_node().await;
         let nodes = informers.get::<core::Node>();
         nodes.synced().await;
         let mut changes = nodes.subscribe();
         let apply = |change: Change<core::Node>| {
             let node = services::node(change.object()).filter(|_| !matches!(change, Change::Deleted(_)));
             let name = change.object().metadata.name.as_deref().unwrap_or_default();
-            hub.publish(name, node.as_ref().map(line));
+            hub.publish(name, node.as_ref().map(format_line));
             if is_gone(&change) {
                 hub.disconnect(name);
             }
@@ -42,21 +42,23 @@ pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationTo
 
 /// Whether the Node that had this name is gone, or on its way out. Its uplink has to prove itself anew.
 fn is_gone(change: &Change<core::Node>) -> bool {
-    let now = &change.object().metadata;
-    let is_another = change.old().is_some_and(|old| old.metadata.uid != now.uid);
-    matches!(change, Change::Deleted(_)) || now.deletion_timestamp.is_some() || is_another
+    let current = &change.object().metadata;
+    let is_replaced = change.old().is_some_and(|old| old.metadata.uid != current.uid);
+    matches!(change, Change::Deleted(_)) || current.deletion_timestamp.is_some() || is_replaced
 }
 
 /// An agent's copy, until `stop`. Where the masters have no directory, `client` watches all Nodes instead.
-pub(crate) fn follow(uplink: Uplink, client: kube::Client, stop: CancellationToken) -> NodeDirectory {
+pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: CancellationToken) -> NodeDirectory {
     let (sender, directory) = watch::channel(None);
-    let tell = move |mut nodes: Vec<Node>| {
+    let update = move |mut nodes: Vec<Node>| {
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         sender.send_replace(Some(nodes));
     };
     tokio::spawn(stop.run_until_cancelled_owned(async move {
         loop {
-            uplink.follow_directory(|directory| tell(directory.lines().filter_map(parse).collect())).await;
+            uplink
+                .watch_directory(|directory| update(directory.lines().filter_map(parse_line).collect()))
+                .await;
             let watching = CancellationToken::new();
             let nodes = Informers::new(client.clone(), watching.clone()).get::<core::Node>();
             let _watching = watching.drop_guard();
@@ -65,8 +67,8 @@ pub(crate) fn follow(uplink: Uplink, client: kube::Client, stop: CancellationTok
                 let mut changes = nodes.subscribe();
                 loop {
                     while changes.try_next().is_some() {}
-                    tell(nodes.list().iter().filter_map(|node| services::node(node)).collect());
-                    while changes.next().await.is_some_and(|change| !moves_pods(&change)) {}
+                    update(nodes.list().iter().filter_map(|node| services::node(node)).collect());
+                    while changes.next().await.is_some_and(|change| !affects_directory(&change)) {}
                 }
             };
             tokio::select! {
@@ -79,19 +81,19 @@ pub(crate) fn follow(uplink: Uplink, client: kube::Client, stop: CancellationTok
 }
 
 /// Whether the directory is another after this change. Most changes of a Node are of its status.
-fn moves_pods(change: &Change<core::Node>) -> bool {
+fn affects_directory(change: &Change<core::Node>) -> bool {
     matches!(change, Change::Deleted(_))
-        || change.old().is_none_or(|old| services::node_matters(old, change.object()))
+        || change.old().is_none_or(|old| services::affects_routing(old, change.object()))
 }
 
-fn line(node: &Node) -> String {
+fn format_line(node: &Node) -> String {
     let cidrs: Vec<String> = node.pod_cidrs.iter().map(ToString::to_string).collect();
     // A node writes this itself, and all others get it.
     let address = node.tunnel_address.parse().map(|address: SocketAddr| address.to_string());
     format!("{} {} {} {}", node.name, cidrs.join(","), address.unwrap_or_default(), node.uid_prefix)
 }
 
-fn parse(line: &str) -> Option<Node> {
+fn parse_line(line: &str) -> Option<Node> {
     let mut words = line.split(' ');
     let name = words.next()?.to_owned();
     let pod_cidrs = words.next()?.split(',').map(|cidr| cidr.parse().ok()).collect::<Option<_>>()?;
@@ -106,11 +108,11 @@ mod tests {
     #[test]
     fn lines_keep_their_form() {
         for text in ["a 10.128.0.0/18  0f3c9a1e", "b 10.128.64.0/18,fd00::/64 [2001:db8::1]:4000 7b524d6e"] {
-            assert_eq!(line(&parse(text).unwrap()), text);
+            assert_eq!(format_line(&parse_line(text).unwrap()), text);
         }
-        let newer = parse("a 10.128.0.0/18 192.0.2.1:1 0f later").unwrap();
+        let newer = parse_line("a 10.128.0.0/18 192.0.2.1:1 0f later").unwrap();
         assert_eq!((&*newer.tunnel_address, &*newer.uid_prefix), ("192.0.2.1:1", "0f"));
-        assert_eq!(parse("older 10.128.0.0/18 192.0.2.1:1").unwrap().uid_prefix, "");
-        assert_eq!([parse("a"), parse("a nowhere")], [None, None]);
+        assert_eq!(parse_line("older 10.128.0.0/18 192.0.2.1:1").unwrap().uid_prefix, "");
+        assert_eq!([parse_line("a"), parse_line("a nowhere")], [None, None]);
     }
 }

@@ -70,7 +70,7 @@ pub(crate) async fn server(
             sans.push(ip.to_string());
         }
         let request = CertRequest { cn: "etcd".into(), org: None, sans, usage: Usage::Server };
-        let identity = renewals.issued_by(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
+        let identity = renewals.issue_with(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
         Some(Arc::new(tls::mutual_server_as(&identity, pki.peer_ca_pem())?))
     } else {
         None

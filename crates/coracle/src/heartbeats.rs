@@ -14,17 +14,17 @@ use k8s_openapi::api::core::v1::Node;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::server::agent;
+use crate::server::user_agent;
 
 /// Each node has its turn once in so many seconds, as if its kubelet renewed; the turns are spread evenly.
 const PERIOD_S: u64 = 10;
 /// A node that was last heard longer ago than this loses its turns. Its Lease is renewed a last time then, out of turn:
 /// nodes that fall silent together must be missed together, or a master that is cut off would empty the first of them.
-const HEARD_WITHIN: Duration = Duration::from_secs(10);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Renewals at a time.
 const RENEWALS_MAX: usize = 64;
 /// How long a turn may take, so that slow writes cannot stretch the period to the 40 s of a Lease.
-const TURN_MAX: Duration = Duration::from_secs(3);
+const SLOT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The Leases of one master's nodes.
 pub(crate) struct Heartbeats {
@@ -37,23 +37,23 @@ impl Heartbeats {
     /// Renews until `stop`. Does not wake before the first node has dialled.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<()> {
         let renewing = async {
-            let (mut seconds, turns) = (tokio::time::interval(Duration::from_secs(1)), RandomState::new());
+            let (mut seconds, hasher) = (tokio::time::interval(Duration::from_secs(1)), RandomState::new());
             seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            let mut heard = HashSet::new();
-            for turn in (0..PERIOD_S).cycle() {
-                if heard.is_empty() {
-                    self.api.hub().dialled().await;
+            let mut alive = HashSet::new();
+            for slot in (0..PERIOD_S).cycle() {
+                if alive.is_empty() {
+                    self.api.hub().wait_for_remote_node().await;
                 }
                 seconds.tick().await;
-                let now = self.api.hub().kubelets(HEARD_WITHIN).into_iter().collect();
-                let before: HashSet<String> = std::mem::replace(&mut heard, now);
-                let in_turn = heard.iter().filter(|node| turns.hash_one(node) % PERIOD_S == turn);
+                let now = self.api.hub().connected_kubelets(HEARTBEAT_TIMEOUT).into_iter().collect();
+                let before: HashSet<String> = std::mem::replace(&mut alive, now);
+                let in_slot = alive.iter().filter(|node| hasher.hash_one(node) % PERIOD_S == slot);
                 // Those first that have no further turn.
-                let due: Vec<String> = before.difference(&heard).chain(in_turn).cloned().collect();
+                let due: Vec<String> = before.difference(&alive).chain(in_slot).cloned().collect();
                 let nodes = self.informers.get::<Node>();
                 let renewals = futures::stream::iter(due)
                     .for_each_concurrent(RENEWALS_MAX, |node| self.renew(&nodes, node));
-                if tokio::time::timeout(TURN_MAX, renewals).await.is_err() {
+                if tokio::time::timeout(SLOT_TIMEOUT, renewals).await.is_err() {
                     tracing::debug!("some nodes' leases were not renewed in their turn");
                 }
             }
@@ -66,7 +66,7 @@ impl Heartbeats {
         // A kubelet makes its Node, and the first Lease.
         let Some(uid) = nodes.get(None, &name).and_then(|node| node.metadata.uid.clone()) else { return };
         let node = UserInfo::new(format!("system:node:{name}"), ["system:nodes"]);
-        let client = coracle_client::in_process(self.api.router(), node, &agent("kubelet"));
+        let client = coracle_client::in_process(self.api.router(), node, &user_agent("kubelet"));
         if let Err(error) = coracle_kubelet::renew_lease(&client, &name, &uid, self.clock.now()).await {
             tracing::debug!(node = name, message = api_message(&error), "a node's lease cannot be renewed");
         }

@@ -10,7 +10,7 @@ use coracle_kubelet::ImagePulls;
 use crate::kubeconfig::CurrentContext;
 
 /// Where a machine's administrator configures registries for all its users.
-const SYSTEM: &str = "/etc/coracle";
+const SYSTEM_CONFIG_DIR: &str = "/etc/coracle";
 
 /// Opens the image store of this process: in `dir`, or in memory. The samples are part of it.
 ///
@@ -19,7 +19,7 @@ const SYSTEM: &str = "/etc/coracle";
 pub fn open_images(dir: Option<&Path>) -> Result<Store> {
     with_samples(match dir {
         Some(_) => Store::open(dir),
-        None => Store::ephemeral(None, shared_code().as_deref()),
+        None => Store::ephemeral(None, shared_code_dir().as_deref()),
     })
 }
 
@@ -28,7 +28,7 @@ pub fn open_images(dir: Option<&Path>) -> Result<Store> {
 /// # Errors
 /// When the directory cannot be used.
 pub fn open_ephemeral_images(dir: &Path) -> Result<Store> {
-    with_samples(Store::ephemeral(Some(dir), shared_code().as_deref()))
+    with_samples(Store::ephemeral(Some(dir), shared_code_dir().as_deref()))
 }
 
 fn with_samples(store: Result<Store, coracle_images::OpenError>) -> Result<Store> {
@@ -39,7 +39,7 @@ fn with_samples(store: Result<Store, coracle_images::OpenError>) -> Result<Store
 
 /// Where the clusters of this user that keep nothing have their compiled code, so that each module is compiled once
 /// for all of them: `$XDG_CACHE_HOME/coracle/code` or `~/.cache/coracle/code`.
-fn shared_code() -> Option<PathBuf> {
+fn shared_code_dir() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let base = set("XDG_CACHE_HOME").or_else(|| Some(set("HOME")?.join(".cache")))?;
     Some(base.join("coracle/code"))
@@ -49,7 +49,7 @@ fn shared_code() -> Option<PathBuf> {
 /// and the like, `policy.json` for whose signatures images need.
 #[must_use]
 pub fn puller(store: Store, data_dir: &Path) -> Puller {
-    let folders = [data_dir, Path::new(SYSTEM)];
+    let folders = [data_dir, Path::new(SYSTEM_CONFIG_DIR)];
     let config = PullConfig {
         hosts: folders.map(|folder| folder.join("certs.d")).to_vec(),
         policies: folders.map(|folder| folder.join("policy.json")).to_vec(),
@@ -59,7 +59,7 @@ pub fn puller(store: Store, data_dir: &Path) -> Puller {
 
 /// With which secrets the images of a data directory were pulled.
 #[must_use]
-pub fn pulls(data_dir: &Path) -> ImagePulls {
+pub fn open_image_pulls(data_dir: &Path) -> ImagePulls {
     ImagePulls::open(data_dir.join("image-pulls.json"))
 }
 
@@ -67,10 +67,10 @@ pub fn pulls(data_dir: &Path) -> ImagePulls {
 ///
 /// # Errors
 /// When the file cannot be read, or lacks a server or an authority.
-pub(crate) fn join_registry(puller: &Puller, kubeconfig: &Path) -> Result<Credentials> {
-    let (ClusterRegistry { url, tls }, credentials) = of_kubeconfig(kubeconfig)
+pub(crate) fn use_cluster_registry(puller: &Puller, kubeconfig: &Path) -> Result<Credentials> {
+    let (ClusterRegistry { url, tls }, credentials) = registry_from_kubeconfig(kubeconfig)
         .context("images of the cluster need its kubeconfig: tell it with --kubeconfig or KUBECONFIG")?;
-    puller.join(coracle_uplink::Dialer::default(), tls, move || vec![url.clone()]);
+    puller.set_cluster_registry(coracle_uplink::Dialer::default(), tls, move || vec![url.clone()]);
     Ok(credentials)
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn join_registry(puller: &Puller, kubeconfig: &Path) -> Result<Creden
 ///
 /// # Errors
 /// When the file cannot be read, or names no server.
-pub fn of_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
+pub fn registry_from_kubeconfig(path: &Path) -> Result<(ClusterRegistry, Credentials)> {
     let context = CurrentContext::read(path)?;
     let credentials = Credentials { registry_token: context.token().to_owned(), ..Credentials::default() };
     Ok((ClusterRegistry { tls: context.tls()?, url: context.server }, credentials))

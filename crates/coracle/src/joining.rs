@@ -25,22 +25,22 @@ use kube::api::PostParams;
 use kube::runtime::wait::await_condition;
 
 use crate::api_servers;
-use crate::datadir::{make_private, write_private};
+use crate::datadir::{create_private_dir, write_private};
 use crate::masters::{self, JoinToken};
 use crate::renewals::Renewals;
 use crate::returning;
-use crate::server::agent;
+use crate::server::user_agent;
 
 /// How long a master may take to show its authority.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a start with a new token waits to hear whether it is needed.
-const STANDING_TIMEOUT: Duration = Duration::from_secs(5);
+const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The file with the public half of the token that the node has joined by.
-const TOKEN_ID: &str = "token-id";
+const TOKEN_ID_FILE: &str = "token-id";
 /// The pause before a request is watched again.
-const WAIT_RETRY: Duration = Duration::from_secs(1);
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a request waits to be approved and signed.
-const SIGNED_WITHIN: Duration = Duration::from_secs(60);
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A worker's part in a cluster, as it lies in its directory.
 #[derive(Clone, Debug)]
@@ -97,51 +97,59 @@ impl Membership {
     ///
     /// # Errors
     /// When the token or a certificate is none.
-    pub async fn yields_to(&self, token: &str) -> Result<bool> {
+    pub async fn should_rejoin(&self, token: &str) -> Result<bool> {
         let token: JoinToken = token.parse()?;
-        if read_to_string(self.dir.join(TOKEN_ID)).is_ok_and(|last| last == token.id) {
+        if read_to_string(self.dir.join(TOKEN_ID_FILE)).is_ok_and(|last| last == token.id) {
             return Ok(false);
         }
-        let asking = async {
+        let check = async {
             if has_expired(&self.client) {
-                return anyhow::Ok(self.by_key(&self.client).await?.err());
+                return anyhow::Ok(self.renew_expired(&self.client).await?.err());
             }
             let tls = tls::client(Some(&self.client), &self.ca_pem)?;
-            Ok(remote_over(&self.servers, tls, None, &agent("join"))?.apiserver_version().await.err())
+            Ok(remote_over(&self.servers, tls, None, &user_agent("join"))?.apiserver_version().await.err())
         };
-        let Ok(problem) = tokio::time::timeout(STANDING_TIMEOUT, asking).await else { return Ok(false) };
+        let Ok(problem) = tokio::time::timeout(REJOIN_CHECK_TIMEOUT, check).await else { return Ok(false) };
         Ok(matches!(problem?, Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403)))
     }
 
     /// Asks for a new certificate for the key of one that has expired. The inner result is the master's answer.
-    async fn by_key(&self, expired: &Credential) -> Result<Result<Credential, kube::Error>> {
+    async fn renew_expired(&self, expired: &Credential) -> Result<Result<Credential, kube::Error>> {
         let request = client_request(&self.node_name).to_pkcs10_with(&expired.key_pem)?;
-        let nobody = remote_over(&self.servers, tls::client(None, &self.ca_pem)?, None, &agent("renewal"))?;
-        let answer = returning::request_certificate(&nobody, &expired.cert_pem, request).await;
-        Ok(answer.map(|cert_pem| Credential { cert_pem, key_pem: expired.key_pem.clone() }))
+        let anonymous =
+            remote_over(&self.servers, tls::client(None, &self.ca_pem)?, None, &user_agent("renewal"))?;
+        let response = returning::request_certificate(&anonymous, &expired.cert_pem, request).await;
+        Ok(response.map(|cert_pem| Credential { cert_pem, key_pem: expired.key_pem.clone() }))
     }
 
     /// The next certificate for clients or servers, saved already. `shown` is the present one for clients.
-    async fn next(&self, usage: Usage, shown: &Credential) -> Result<Credential> {
+    async fn renew_certificate(&self, usage: Usage, presented: &Credential) -> Result<Credential> {
         let is_client = usage == Usage::Client;
-        let made = if is_client && has_expired(shown) {
-            let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.by_key(shown)).await;
-            answer.context("no master answers")??.map_err(|error| anyhow::Error::msg(api_message(&error)))?
+        let renewed = if is_client && has_expired(presented) {
+            let response = tokio::time::timeout(REQUEST_TIMEOUT, self.renew_expired(presented)).await;
+            response
+                .context("no master answers")??
+                .map_err(|error| anyhow::Error::msg(api_message(&error)))?
         } else {
-            let own =
-                remote_over(&self.servers, tls::client(Some(shown), &self.ca_pem)?, None, &agent("renewal"))?;
+            let node_client = remote_over(
+                &self.servers,
+                tls::client(Some(presented), &self.ca_pem)?,
+                None,
+                &user_agent("renewal"),
+            )?;
             match is_client {
                 true => {
-                    certificate(&own, &client_request(&self.node_name), CLIENT_SIGNER, "client auth").await?
+                    submit_csr(&node_client, &client_request(&self.node_name), CLIENT_SIGNER, "client auth")
+                        .await?
                 }
                 false => {
-                    certificate(&own, &serving_request(&self.node_name), SERVING_SIGNER, "server auth")
+                    submit_csr(&node_client, &serving_request(&self.node_name), SERVING_SIGNER, "server auth")
                         .await?
                 }
             }
         };
-        save_pair(&self.dir, if is_client { "client" } else { "serving" }, &made)?;
-        Ok(made)
+        save_pair(&self.dir, if is_client { "client" } else { "serving" }, &renewed)?;
+        Ok(renewed)
     }
 
     /// Joins the cluster of the masters at `urls`, and leaves what it got in `dir`.
@@ -151,17 +159,20 @@ impl Membership {
     pub async fn join(dir: &Path, node_name: &str, urls: &[String], token: &str) -> Result<Self> {
         let token: JoinToken = token.parse()?;
         let servers = ApiServers::new(urls)?;
-        let (server, ca_pem) = first_authority(&servers, &token).await?;
-        let invited =
-            remote_over(&servers, tls::client(None, &ca_pem)?, Some(token.bearer()), &agent("join"))?;
-        let client = certificate(&invited, &client_request(node_name), CLIENT_SIGNER, "client auth").await;
+        let (server, ca_pem) = discover_ca(&servers, &token).await?;
+        let bootstrap_client =
+            remote_over(&servers, tls::client(None, &ca_pem)?, Some(token.bearer()), &user_agent("join"))?;
+        let client =
+            submit_csr(&bootstrap_client, &client_request(node_name), CLIENT_SIGNER, "client auth").await;
         let client = client.context("not let in (`coracle token create --agent` makes tokens for agents)")?;
-        let own = remote_over(&servers, tls::client(Some(&client), &ca_pem)?, None, &agent("join"))?;
-        let serving = certificate(&own, &serving_request(node_name), SERVING_SIGNER, "server auth").await?;
+        let node_client =
+            remote_over(&servers, tls::client(Some(&client), &ca_pem)?, None, &user_agent("join"))?;
+        let serving =
+            submit_csr(&node_client, &serving_request(node_name), SERVING_SIGNER, "server auth").await?;
         let joined =
             Self { node_name: node_name.to_owned(), dir: dir.to_owned(), servers, ca_pem, client, serving };
         joined.save()?;
-        write_private(&dir.join(TOKEN_ID), &token.id).with_context(|| dir.display().to_string())?;
+        write_private(&dir.join(TOKEN_ID_FILE), &token.id).with_context(|| dir.display().to_string())?;
         let path = dir.join("server");
         // Last: it says that the others are there.
         write_private(&path, &server).with_context(|| path.display().to_string())?;
@@ -182,7 +193,7 @@ impl Membership {
     }
 
     fn save(&self) -> Result<()> {
-        make_private(&self.dir)?;
+        create_private_dir(&self.dir)?;
         write_private(&self.dir.join("ca.crt"), &self.ca_pem)
             .with_context(|| self.dir.display().to_string())?;
         save_pair(&self.dir, "client", &self.client)?;
@@ -194,8 +205,8 @@ impl Membership {
     /// # Errors
     /// When the master signs none.
     pub async fn renew(self) -> Result<()> {
-        let client = self.next(Usage::Client, &self.client).await?;
-        self.next(Usage::Server, &client).await.map(drop)
+        let client = self.renew_certificate(Usage::Client, &self.client).await?;
+        self.renew_certificate(Usage::Server, &client).await.map(drop)
     }
 
     /// The node's identity; `renewals` keeps it fresh, here and in the directory.
@@ -210,31 +221,31 @@ impl Membership {
             move || -> futures::future::BoxFuture<'static, Result<Credential>> {
                 let (this, current) = (this.clone(), current.clone());
                 Box::pin(async move {
-                    let shown = current.borrow().clone();
-                    let made = this.next(usage, &shown).await?;
+                    let presented = current.borrow().clone();
+                    let renewed = this.renew_certificate(usage, &presented).await?;
                     if usage == Usage::Client {
-                        current.send_replace(made.clone());
+                        current.send_replace(renewed.clone());
                     }
-                    Ok(made)
+                    Ok(renewed)
                 })
             }
         };
         Ok(NodeIdentity {
-            client: renewals.keep(&self.client, renewer(Usage::Client))?,
-            serving: renewals.keep(&self.serving, renewer(Usage::Server))?,
+            client: renewals.register(&self.client, renewer(Usage::Client))?,
+            serving: renewals.register(&self.serving, renewer(Usage::Server))?,
         })
     }
 }
 
 fn has_expired(credential: &Credential) -> bool {
     let now = k8s_openapi::jiff::Timestamp::now().as_second();
-    tls::validity(&credential.cert_pem).is_ok_and(|(_, ends)| now >= ends)
+    tls::validity(&credential.cert_pem).is_ok_and(|(_, not_after)| now >= not_after)
 }
 
 /// Replaces `<name>.key` and `<name>.crt`. Both go to `<name>.next` first: a loss of power between the two would leave
 /// a certificate without its key, and a device that needs a hand.
 fn save_pair(dir: &Path, name: &str, credential: &Credential) -> Result<()> {
-    make_private(dir)?;
+    create_private_dir(dir)?;
     let next = dir.join(format!("{name}.next"));
     let both = serde_json::to_string(&[&credential.key_pem, &credential.cert_pem])?;
     write_private(&next, &both).with_context(|| next.display().to_string())?;
@@ -267,12 +278,13 @@ fn serving_request(node_name: &str) -> CertRequest {
 }
 
 /// The first master that answers, and its authority.
-async fn first_authority(servers: &ApiServers, token: &JoinToken) -> Result<(String, String)> {
+async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Result<(String, String)> {
     let mut problem = None;
     for url in servers.urls() {
-        let shown = tokio::time::timeout(ANSWER_TIMEOUT, authority(&url, token)).await;
-        let shown = shown.unwrap_or_else(|_| bail!("no answer within {} s", ANSWER_TIMEOUT.as_secs()));
-        match shown.with_context(|| format!("joining by {url}")) {
+        let presented = tokio::time::timeout(REQUEST_TIMEOUT, fetch_ca(&url, token)).await;
+        let presented =
+            presented.unwrap_or_else(|_| bail!("no answer within {} s", REQUEST_TIMEOUT.as_secs()));
+        match presented.with_context(|| format!("joining by {url}")) {
             Ok(ca_pem) => return Ok((url, ca_pem)),
             Err(error) => problem = Some(error),
         }
@@ -281,24 +293,24 @@ async fn first_authority(servers: &ApiServers, token: &JoinToken) -> Result<(Str
 }
 
 /// The authority that the master shows, if it is the token's.
-async fn authority(url: &str, token: &JoinToken) -> Result<String> {
+async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
     let server: Uri = url.parse()?;
     let host = server.host().unwrap_or_default();
     let port = server.port_u16().with_context(|| format!("{url} has no port"))?;
     let stream = masters::connect(host, port, token).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    tls::pinned_authority(chain, token.authority).context("it does not show its authority")
+    tls::pinned_authority(chain, token.ca_fingerprint).context("it does not show its authority")
 }
 
 /// Asks for a certificate, and waits until it is signed.
-async fn certificate(
+async fn submit_csr(
     client: &kube::Client,
     request: &CertRequest,
     signer: &str,
     usage: &str,
 ) -> Result<Credential> {
     let (pkcs10, key_pem) = request.to_pkcs10()?;
-    let asked = CertificateSigningRequest {
+    let csr = CertificateSigningRequest {
         metadata: ObjectMeta { generate_name: Some("node-csr-".to_owned()), ..ObjectMeta::default() },
         spec: CertificateSigningRequestSpec {
             request: ByteString(pkcs10.into_bytes()),
@@ -310,15 +322,15 @@ async fn certificate(
     };
     let requests: Api<CertificateSigningRequest> = Api::all(client.clone());
     let params = PostParams::default();
-    let asked = tokio::time::timeout(ANSWER_TIMEOUT, requests.create(&params, &asked)).await;
-    let asked = asked.context("no master answers")?.map_err(|error| match error {
+    let csr = tokio::time::timeout(REQUEST_TIMEOUT, requests.create(&params, &csr)).await;
+    let csr = csr.context("no master answers")?.map_err(|error| match error {
         // Of the three ways to say it, that for people.
         kube::Error::Api(_) => anyhow::Error::msg(api_message(&error)),
         other => other.into(),
     });
     let name =
-        asked.context("the master takes no request for a certificate")?.metadata.name.unwrap_or_default();
-    let is_answered = |request: Option<&CertificateSigningRequest>| {
+        csr.context("the master takes no request for a certificate")?.metadata.name.unwrap_or_default();
+    let is_decided = |request: Option<&CertificateSigningRequest>| {
         let Some(request) = request else { return true };
         let Some(status) = &request.status else { return false };
         let is_refused = |kind: &str| matches!(kind, "Denied" | "Failed");
@@ -326,25 +338,25 @@ async fn certificate(
     };
     let waiting = async {
         loop {
-            match await_condition(requests.clone(), &name, is_answered).await {
+            match await_condition(requests.clone(), &name, is_decided).await {
                 Ok(request) => return request,
                 // The request stands, and may be signed already: a bad link must not lose it.
                 Err(error) => tracing::warn!(%error, "waiting for request {name} again"),
             }
-            tokio::time::sleep(WAIT_RETRY).await;
+            tokio::time::sleep(WATCH_RETRY_DELAY).await;
         }
     };
-    let answered = tokio::time::timeout(SIGNED_WITHIN, waiting).await;
-    let Ok(answered) = answered else {
+    let decided = tokio::time::timeout(SIGNING_TIMEOUT, waiting).await;
+    let Ok(decided) = decided else {
         bail!(
             "request {name} is not approved. If a Node of this name is left from before, delete it; or let \
              somebody run `kubectl certificate approve {name}`, and start the agent again"
         )
     };
-    let status = answered.and_then(|request| request.status).context("the request was deleted")?;
-    let why = status.conditions.iter().flatten().filter_map(|one| one.message.clone()).next_back();
+    let status = decided.and_then(|request| request.status).context("the request was deleted")?;
+    let reason = status.conditions.iter().flatten().filter_map(|one| one.message.clone()).next_back();
     let Some(certificate) = status.certificate else {
-        bail!("request {name} was refused: {}", why.unwrap_or_default())
+        bail!("request {name} was refused: {}", reason.unwrap_or_default())
     };
     Ok(Credential { cert_pem: String::from_utf8(certificate.0)?, key_pem })
 }

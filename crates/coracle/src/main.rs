@@ -16,8 +16,9 @@ fn main() -> ExitCode {
     }
     coracle_pki::tls::install();
     let arguments: Vec<_> = std::env::args_os().collect();
-    let stood_in = if cfg!(feature = "agent-only") { None } else { commands::drop_in::run(&arguments) };
-    let outcome = stood_in.unwrap_or_else(|| {
+    let drop_in_outcome =
+        if cfg!(feature = "agent-only") { None } else { commands::drop_in::run(&arguments) };
+    let outcome = drop_in_outcome.unwrap_or_else(|| {
         let cli = Cli::parse();
         logs::init(cli.verbose, cli.log_format);
         commands::run(cli.command)

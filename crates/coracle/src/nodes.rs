@@ -15,7 +15,7 @@ use crate::switches::Switch;
 use crate::tasks::stop_deadline;
 
 /// What masters have of the time to stop, however long guests take.
-const MASTERS_SHARE: Duration = Duration::from_secs(1);
+const MASTERS_STOP_RESERVE: Duration = Duration::from_secs(1);
 
 /// A real node: how it is started again, and how long its pods may take to end.
 pub(crate) struct RealNode {
@@ -39,7 +39,7 @@ pub(crate) async fn run_real(
             }
             () = stop.cancelled() => {
                 // Masters still have a moment when guests take all the time there is.
-                agent.stop(stop_deadline() + node.shutdown_grace - MASTERS_SHARE).await;
+                agent.stop(stop_deadline() + node.shutdown_grace - MASTERS_STOP_RESERVE).await;
                 return Ok(());
             }
             () = switch.run(ready) => agent.kill().await,

@@ -36,12 +36,12 @@ impl PolicyRuntime for Policies {
         &self,
         image: String,
         review: Bytes,
-        time: Duration,
+        timeout: Duration,
         memory_bytes: u64,
     ) -> BoxFuture<'_, Result<Bytes, String>> {
         Box::pin(async move {
             let functions = self.functions().await.map_err(|error| format!("{error:#}"))?;
-            functions.call(&image, review, Limits { time, memory_bytes }).await.map_err(|e| e.to_string())
+            functions.call(&image, review, Limits { timeout, memory_bytes }).await.map_err(|e| e.to_string())
         })
     }
 }

@@ -6,27 +6,27 @@ use std::time::Instant;
 /// Reports phases on stderr.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress {
-    began: Instant,
-    shown: bool,
+    started_at: Instant,
+    is_visible: bool,
 }
 
 impl Progress {
     /// Shows phases if stderr is a terminal.
     #[must_use]
     pub fn on_terminal() -> Self {
-        Self { began: Instant::now(), shown: std::io::stderr().is_terminal() }
+        Self { started_at: Instant::now(), is_visible: std::io::stderr().is_terminal() }
     }
 
     /// Shows nothing.
     #[must_use]
     pub fn quiet() -> Self {
-        Self { began: Instant::now(), shown: false }
+        Self { started_at: Instant::now(), is_visible: false }
     }
 
     /// A phase is done; `what` says which, in a few words.
     pub fn done(&self, what: &str) {
         tracing::info!(elapsed_ms = self.elapsed_ms(), "{what}");
-        if self.shown {
+        if self.is_visible {
             // A closed terminal is no reason to stop a cluster.
             let _ = writeln!(std::io::stderr(), "{:>6} ms  {what}", self.elapsed_ms());
         }
@@ -35,6 +35,6 @@ impl Progress {
     /// Milliseconds since the start.
     #[must_use]
     pub fn elapsed_ms(&self) -> u128 {
-        self.began.elapsed().as_millis()
+        self.started_at.elapsed().as_millis()
     }
 }

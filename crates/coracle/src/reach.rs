@@ -26,7 +26,7 @@ pub(crate) enum Reachability {
 
 impl Reachability {
     /// That of an agent with this `--node-ip`.
-    pub(crate) fn of_agent(node_ip: Option<IpAddr>) -> Self {
+    pub(crate) fn for_agent(node_ip: Option<IpAddr>) -> Self {
         node_ip.map_or(Self::Uplink, Self::UplinkAndPort)
     }
 

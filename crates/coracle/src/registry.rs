@@ -26,7 +26,7 @@ pub(crate) fn mount(
     tls: Arc<rustls::ClientConfig>,
 ) -> Arc<dyn Mount> {
     let peers = Arc::new(Masters { kv: kv.clone(), tls });
-    Arc::new(Mounted(Service::new(Config {
+    Arc::new(RegistryMount(Service::new(Config {
         dir: config.dir.join("registry"),
         durable: !config.ephemeral,
         quota_bytes: config.registry.registry_quota_bytes,
@@ -35,41 +35,41 @@ pub(crate) fn mount(
     })))
 }
 
-struct Mounted(Service);
+struct RegistryMount(Service);
 
-impl Mount for Mounted {
+impl Mount for RegistryMount {
     fn serves(&self, path: &str) -> bool {
         Service::serves(path)
     }
 
-    fn answer<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
-        async move { self.0.answer(&Roles(access), request).await }.boxed()
+    fn handle<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
+        async move { self.0.handle(&Authorizer(access), request).await }.boxed()
     }
 
-    fn refuse(&self) -> Response<Body> {
-        Service::refuse()
+    fn unauthorized(&self) -> Response<Body> {
+        Service::unauthorized()
     }
 }
 
 /// What roles say of the user.
-struct Roles<'a>(Access<'a>);
+struct Authorizer<'a>(Access<'a>);
 
-impl Roles<'_> {
+impl Authorizer<'_> {
     /// Whether a node asks for a repository that it needs: who may create a pod decides that.
     fn is_for_node(&self, namespace: Option<&str>, name: &str) -> bool {
         let path = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
-        let is_meant = |image: &str| {
+        let is_in_repository = |image: &str| {
             image.parse::<Reference>().is_ok_and(|it| it.domain() == CLUSTER_REGISTRY && it.path() == path)
         };
         let user = self.0.user();
         // Certificates that are bound to no Node were made on a master. The nodes in its process pull by one of them.
         user.in_group("system:nodes")
-            && (user.uid.is_empty() || path == transfer::REPOSITORY || self.0.runs_image(&is_meant))
+            && (user.uid.is_empty() || path == transfer::REPOSITORY || self.0.runs_image(&is_in_repository))
     }
 }
 
-impl coracle_registry::Access for Roles<'_> {
-    fn may<'a>(
+impl coracle_registry::Access for Authorizer<'_> {
+    fn authorize<'a>(
         &'a self,
         verb: &'static str,
         namespace: Option<&'a str>,
@@ -85,7 +85,7 @@ impl coracle_registry::Access for Roles<'_> {
                 "delete" => Verb::Delete,
                 _ => Verb::Update,
             };
-            self.0.is_allowed(verb, RESOURCE, namespace, name).await.map_err(|status| status.message)
+            self.0.authorize(verb, RESOURCE, namespace, name).await.map_err(|status| status.message)
         }
         .boxed()
     }
@@ -105,9 +105,9 @@ impl Peers for Masters {
     fn masters(&self) -> BoxFuture<'_, Vec<ClusterRegistry>> {
         async move {
             let masters = coracle_apiserver::masters(&*self.kv).await.unwrap_or_default();
-            let reach =
+            let to_registry =
                 |address| ClusterRegistry { url: format!("https://{address}"), tls: (*self.tls).clone() };
-            masters.into_iter().map(reach).collect()
+            masters.into_iter().map(to_registry).collect()
         }
         .boxed()
     }

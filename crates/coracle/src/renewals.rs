@@ -11,12 +11,12 @@ use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 /// Pauses after renewals that failed, doubling. A node whose certificate has expired is away until one succeeds.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How often the date is looked at: timers stand still while a device sleeps, and its clock may be set after its start.
 const CLOCK_CHECK: Duration = Duration::from_secs(60);
 
-type Maker = Box<dyn Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync>;
+type IssueFn = Box<dyn Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync>;
 
 /// Identities, each with what makes its next certificate.
 #[derive(Default)]
@@ -26,7 +26,7 @@ struct Renewal {
     identity: Arc<Identity>,
     /// When the present certificate begins and ends, in Unix seconds.
     validity: (i64, i64),
-    make: Maker,
+    issue: IssueFn,
 }
 
 impl std::fmt::Debug for Renewals {
@@ -40,14 +40,14 @@ impl Renewals {
     ///
     /// # Errors
     /// When the credential is none.
-    pub fn keep(
+    pub fn register(
         &mut self,
         credential: &Credential,
-        make: impl Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync + 'static,
+        issue: impl Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync + 'static,
     ) -> Result<Arc<Identity>> {
         let identity = Identity::new(credential)?;
         let validity = validity(&credential.cert_pem)?;
-        self.0.push(Renewal { identity: identity.clone(), validity, make: Box::new(make) });
+        self.0.push(Renewal { identity: identity.clone(), validity, issue: Box::new(issue) });
         Ok(identity)
     }
 
@@ -55,23 +55,23 @@ impl Renewals {
     ///
     /// # Errors
     /// When a host name is not one.
-    pub fn issued(&mut self, pki: &Arc<Pki>, request: CertRequest) -> Result<Arc<Identity>> {
-        self.issued_by(pki, move |pki| Ok(pki.issue(&request)?))
+    pub fn issue(&mut self, pki: &Arc<Pki>, request: CertRequest) -> Result<Arc<Identity>> {
+        self.issue_with(pki, move |pki| Ok(pki.issue(&request)?))
     }
 
     /// An identity that `make` makes of the cluster's keys.
     ///
     /// # Errors
     /// Its errors.
-    pub fn issued_by(
+    pub fn issue_with(
         &mut self,
         pki: &Arc<Pki>,
-        make: impl Fn(&Pki) -> Result<Credential> + Send + Sync + 'static,
+        issue: impl Fn(&Pki) -> Result<Credential> + Send + Sync + 'static,
     ) -> Result<Arc<Identity>> {
-        let (first, pki) = (make(pki)?, pki.clone());
-        self.keep(&first, move || {
-            let made = make(&pki);
-            Box::pin(async { made })
+        let (first, pki) = (issue(pki)?, pki.clone());
+        self.register(&first, move || {
+            let issued = issue(&pki);
+            Box::pin(async { issued })
         })
     }
 
@@ -97,21 +97,21 @@ impl Renewals {
 
 impl Renewal {
     async fn run(mut self) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF_MIN;
         loop {
             let wait = until_due(self.validity, Timestamp::now().as_second());
             if !wait.is_zero() {
                 tokio::time::sleep(wait.min(CLOCK_CHECK)).await;
                 continue;
             }
-            let renewed = (self.make)().await.and_then(|credential| {
+            let renewed = (self.issue)().await.and_then(|credential| {
                 let validity = validity(&credential.cert_pem)?;
                 self.identity.replace(&credential)?;
                 Ok(validity)
             });
             match renewed {
                 Ok(validity) => {
-                    (self.validity, pause) = (validity, PAUSE_MIN);
+                    (self.validity, backoff) = (validity, BACKOFF_MIN);
                     // A clock that is far ahead makes the new one due at once.
                     tokio::time::sleep(CLOCK_CHECK).await;
                 }
@@ -120,8 +120,8 @@ impl Renewal {
                         error = format!("{error:#}"),
                         "a certificate could not be renewed; trying again"
                     );
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(BACKOFF_MAX);
                 }
             }
         }
@@ -129,8 +129,8 @@ impl Renewal {
 }
 
 /// How long until two thirds of a life are over.
-fn until_due((begins, ends): (i64, i64), now: i64) -> Duration {
-    let due = begins + (ends - begins) / 3 * 2;
+fn until_due((not_before, not_after): (i64, i64), now: i64) -> Duration {
+    let due = not_before + (not_after - not_before) / 3 * 2;
     Duration::from_secs(u64::try_from(due - now).unwrap_or_default())
 }
 
@@ -149,7 +149,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_certificate_is_exchanged_while_it_is_shown() {
         let pki = Arc::new(Pki::load_or_create(None).unwrap());
-        let (sender, mut made) = tokio::sync::mpsc::unbounded_channel();
+        let (sender, mut issued) = tokio::sync::mpsc::unbounded_channel();
         let mut renewals = Renewals::default();
         let request = CertRequest::client("c", None);
         let issue = move |pki: &Pki| {
@@ -159,11 +159,11 @@ mod tests {
             sender.send(())?;
             Ok(credential)
         };
-        renewals.issued_by(&pki, issue).unwrap();
-        made.recv().await.unwrap();
+        renewals.issue_with(&pki, issue).unwrap();
+        issued.recv().await.unwrap();
         let stop = CancellationToken::new();
         let running = tokio::spawn(renewals.run(stop.clone()));
-        made.recv().await.unwrap();
+        issued.recv().await.unwrap();
         stop.cancel();
         running.await.unwrap().unwrap();
     }

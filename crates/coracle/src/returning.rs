@@ -24,7 +24,7 @@ const PATH: &str = "/coracle/v1/node-certificates";
 
 /// What a node sends; both PEM.
 #[derive(Serialize, Deserialize)]
-struct Renewal {
+struct RenewalRequest {
     certificate: String,
     request: String,
 }
@@ -36,59 +36,61 @@ pub(crate) async fn request_certificate(
     request: String,
 ) -> Result<String, kube::Error> {
     #[derive(Deserialize)]
-    struct Answer {
+    struct RenewalResponse {
         certificate: String,
     }
-    let body = serde_json::to_vec(&Renewal { certificate: cert_pem.to_owned(), request });
+    let body = serde_json::to_vec(&RenewalRequest { certificate: cert_pem.to_owned(), request });
     let request = http::Request::post(PATH).header(http::header::CONTENT_TYPE, "application/json");
     let request = request.body(body.map_err(kube::Error::SerdeError)?).map_err(kube::Error::HttpError)?;
-    Ok(client.request::<Answer>(request).await?.certificate)
+    Ok(client.request::<RenewalResponse>(request).await?.certificate)
 }
 
 /// A master's side.
-pub(crate) struct NodeReturns {
+pub(crate) struct NodeCertRenewer {
     pki: Arc<Pki>,
     /// Weak, since the API server that it calls holds this.
     client: OnceLock<Weak<kube::Client>>,
 }
 
-impl NodeReturns {
+impl NodeCertRenewer {
     pub(crate) fn new(pki: Arc<Pki>) -> Self {
         Self { pki, client: OnceLock::new() }
     }
 
     /// Reads Nodes through this client, for as long as the caller keeps it.
-    pub(crate) fn connect(&self, client: &Arc<kube::Client>) {
+    pub(crate) fn set_client(&self, client: &Arc<kube::Client>) {
         self.client.get_or_init(|| Arc::downgrade(client));
     }
 
-    async fn renew(&self, asked: Renewal) -> Result<String, Status> {
-        let refused = |why: String| Status::failure(401, "Unauthorized", why);
-        let subject = renewed_subject(self.pki.ca_pem(), &asked.certificate, &asked.request);
-        let subject = subject.map_err(|error| refused(error.to_string()))?;
+    async fn renew(&self, renewal: RenewalRequest) -> Result<String, Status> {
+        let unauthorized = |message: String| Status::failure(401, "Unauthorized", message);
+        let subject = renewed_subject(self.pki.ca_pem(), &renewal.certificate, &renewal.request);
+        let subject = subject.map_err(|error| unauthorized(error.to_string()))?;
         let Some((name, uid)) = node_of(&subject.user, &subject.groups).zip(subject.uid.as_deref()) else {
-            return Err(refused("the certificate is bound to no Node: join with a new token".to_owned()));
+            return Err(unauthorized(
+                "the certificate is bound to no Node: join with a new token".to_owned(),
+            ));
         };
         let client = self.client.get().and_then(Weak::upgrade);
         let client = client.ok_or_else(|| Status::internal("this master is starting or stopping"))?;
         let node = Api::<Node>::all((*client).clone()).get_opt(name).await.map_err(Status::internal)?;
         let node = node.map(|node| node.metadata).filter(|meta| meta.deletion_timestamp.is_none());
         if node.and_then(|meta| meta.uid).as_deref() != Some(uid) {
-            return Err(refused(format!("Node {name} was deleted: join with a new token")));
+            return Err(unauthorized(format!("Node {name} was deleted: join with a new token")));
         }
-        let signed = self.pki.sign_with_uid(&asked.request, Usage::Client, LIFETIME_S, Some(uid));
-        let signed = signed.map_err(|error| refused(error.to_string()))?;
+        let signed = self.pki.sign_with_uid(&renewal.request, Usage::Client, LIFETIME_S, Some(uid));
+        let signed = signed.map_err(|error| unauthorized(error.to_string()))?;
         tracing::info!(node = name, "a node has returned by its key");
         Ok(signed)
     }
 }
 
-impl Extension for NodeReturns {
+impl Extension for NodeCertRenewer {
     fn path(&self) -> &str {
         PATH
     }
 
-    fn answer(
+    fn handle(
         &self,
         method: Method,
         _: UserInfo,
@@ -98,9 +100,9 @@ impl Extension for NodeReturns {
             if method != Method::POST {
                 return Err(Status::method_unknown());
             }
-            let asked =
+            let renewal =
                 serde_json::from_value(body).map_err(|error| Status::bad_request(error.to_string()))?;
-            Ok((StatusCode::CREATED, json!({ "certificate": self.renew(asked).await? })))
+            Ok((StatusCode::CREATED, json!({ "certificate": self.renew(renewal).await? })))
         })
     }
 }

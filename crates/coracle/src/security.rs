@@ -66,11 +66,11 @@ impl SecurityArgs {
             };
             config.audit = Some(AuditConfig { policy: read(policy)?, log });
         }
-        let given = text(self.encryption_provider_config.as_ref())?;
+        let configured = text(self.encryption_provider_config.as_ref())?;
         let own = pki.encryption().filter(|_| !shares_store).map(str::to_owned);
-        if let Some(encryption) = given.or(own) {
+        if let Some(encryption) = configured.or(own) {
             config.encryption = Encryption::parse(&encryption)
-                .map_err(|why| anyhow!("the encryption configuration cannot be used: {why}"))?;
+                .map_err(|error| anyhow!("the encryption configuration cannot be used: {error}"))?;
         }
         self.apply_tokens(config, &pki.keys())
     }
@@ -79,18 +79,18 @@ impl SecurityArgs {
     fn apply_tokens(&self, config: &mut Config, keys: &Keys) -> Result<()> {
         let issuer = self.service_account_issuer.as_deref().unwrap_or(TOKEN_ISSUER);
         let signing = text(self.service_account_signing_key_file.as_ref())?;
-        let further =
+        let extra =
             self.service_account_key_files.iter().map(|path| read(path)).collect::<Result<Vec<_>>>()?;
         let signing = signing.as_ref().unwrap_or(&keys.token_key);
         // Tokens of before a change of the key live on until they expire.
-        let mut believed = vec![signing.as_str()];
-        believed.extend(further.iter().map(String::as_str));
+        let mut trusted = vec![signing.as_str()];
+        trusted.extend(extra.iter().map(String::as_str));
         if signing != &keys.token_key {
-            believed.push(&keys.token_key);
+            trusted.push(&keys.token_key);
         }
         config.token_signer = Signer::new(signing, issuer).context("the key of ServiceAccount tokens")?;
         config.token_verifier =
-            Verifier::new(believed, issuer).context("the keys of ServiceAccount tokens")?;
+            Verifier::new(trusted, issuer).context("the keys of ServiceAccount tokens")?;
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ use coracle_apiserver::config::{
 };
 use coracle_client::Informers;
 use coracle_client::leader::{Durations, Elector};
-use coracle_controllers::{Signing, TokenSigner};
+use coracle_controllers::{SigningParams, TokenSigner};
 use coracle_pki::tokens::{self, LegacyClaims};
 use coracle_pki::{CertRequest, Credential, Kubeconfig, Pki, Usage, kubeconfig, tls};
 use coracle_uplink::Hub;
@@ -31,12 +31,12 @@ use crate::controls::TestTools;
 use crate::datadir::write_private;
 use crate::etcd::EtcdListen;
 use crate::heartbeats::Heartbeats;
-use crate::masters::{Admission, Masters, Membership, claim_fabric_ip};
+use crate::masters::{Membership, MembershipApi, Peering, claim_fabric_ip};
 use crate::overrides::Overrides;
 use crate::policies::Policies;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
-use crate::returning::NodeReturns;
+use crate::returning::NodeCertRenewer;
 use crate::snapshot::Snapshot;
 use crate::store::{Datastore, Store};
 use crate::tasks::Tasks;
@@ -70,7 +70,7 @@ pub struct ServerConfig {
     /// What people call this master.
     pub name: String,
     /// How it stands to other masters.
-    pub masters: Masters,
+    pub peering: Peering,
     /// Serve the etcd v3 API of the embedded store here.
     pub etcd_listen: Option<EtcdListen>,
     /// Most bytes of disk for the embedded store before writes are refused; 0 is without bound.
@@ -94,7 +94,7 @@ pub struct ServerConfig {
 impl ServerConfig {
     /// The snapshot that this master starts from. One that joins gets the state from the others.
     fn origin(&self) -> Option<&Snapshot> {
-        self.test_tools.as_ref()?.origin.as_deref().filter(|_| !matches!(self.masters, Masters::Join(..)))
+        self.test_tools.as_ref()?.origin.as_deref().filter(|_| !matches!(self.peering, Peering::Join(..)))
     }
 
     /// The address that others are told.
@@ -105,7 +105,7 @@ impl ServerConfig {
 
 /// A running master.
 pub struct Server {
-    admission: Option<Arc<Admission>>,
+    membership_api: Option<Arc<MembershipApi>>,
     console: Option<Arc<Console>>,
     etcd_url: Option<String>,
     api: coracle_apiserver::Handle,
@@ -138,10 +138,10 @@ impl Server {
         let dir = config.dir.clone();
         let persistent = (!config.ephemeral).then_some(dir.as_path());
         let shares_store = config.datastore.is_some();
-        let (name, masters) = (&config.name, &config.masters);
+        let (name, peering) = (&config.name, &config.peering);
         let keys = config.origin().map(Snapshot::keys);
         let mut membership =
-            Membership::load_or_create(&dir, config.ephemeral, name, masters, shares_store, keys, progress)
+            Membership::load_or_create(&dir, config.ephemeral, name, peering, shares_store, keys, progress)
                 .await?;
         let pki = membership.pki.clone();
         let has_peers = membership.peers.is_some();
@@ -151,8 +151,8 @@ impl Server {
         };
         progress.done("store is open");
 
-        let admission =
-            store.embedded().map(|store| Arc::new(Admission::new(store.clone(), pki.clone(), has_peers)));
+        let membership_api =
+            store.embedded().map(|store| Arc::new(MembershipApi::new(store.clone(), pki.clone(), has_peers)));
         let etcd = match (store.embedded(), config.etcd_listen) {
             (Some(embedded), Some(listen)) => {
                 Some((crate::etcd::server(embedded, &pki, listen, &mut membership.renewals).await, listen))
@@ -169,21 +169,22 @@ impl Server {
         };
         let controllers = coracle_controllers::Handle::default();
         let mut renewals = std::mem::take(&mut membership.renewals);
-        let returns = Arc::new(NodeReturns::new(pki.clone()));
+        let renewer = Arc::new(NodeCertRenewer::new(pki.clone()));
         let api_config = async {
             if let Some(snapshot) = config.origin() {
                 snapshot.restore_store(&*store.kv()).await?;
             }
             let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.owner()).await?;
-            let mut api = api_config(&config, &pki, fabric_ip, &store, admission.clone(), &mut renewals)?;
-            api.extensions.push(returns.clone());
+            let mut api =
+                api_config(&config, &pki, fabric_ip, &store, membership_api.clone(), &mut renewals)?;
+            api.extensions.push(renewer.clone());
             let shown = controllers.clone();
             api.other_metrics = Some(Arc::new(move |out| shown.render_metrics(out)));
             let console = Console::install(&config.console, &mut api, store.kv())?;
             anyhow::Ok((api, console))
         };
         let started = api_config.await.and_then(|(config, console)| {
-            let token_signer = secret_tokens(config.token_signer.clone());
+            let token_signer = legacy_token_signer(config.token_signer.clone());
             Ok((coracle_apiserver::Service::new(config, store.kv())?, token_signer, console))
         });
         let (service, token_signer, console) = match started {
@@ -207,7 +208,7 @@ impl Server {
         }
         tokio::select! {
             () = api.ready() => {}
-            error = api_tasks.first_end() => {
+            error = api_tasks.first_exit() => {
                 store.shutdown().await;
                 return Err(error);
             }
@@ -216,8 +217,12 @@ impl Server {
 
         let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
         tasks.spawn("certificates", renewals.run(stop.clone()));
-        let watcher = Arc::new(coracle_client::in_process(api.router(), manager(), &agent("informers")));
-        returns.connect(&watcher);
+        let watcher = Arc::new(coracle_client::in_process(
+            api.router(),
+            controller_manager_user(),
+            &user_agent("informers"),
+        ));
+        renewer.set_client(&watcher);
         let informers = Informers::new((*watcher).clone(), stop.clone());
         let clock = config.test_tools.as_ref().map(|tools| tools.clock.clone()).unwrap_or_default();
         let heartbeats = Heartbeats { api: api.clone(), informers: informers.clone(), clock };
@@ -227,7 +232,7 @@ impl Server {
             crate::directory::publish(api.hub().clone(), informers.clone(), stop.clone()),
         );
         let mut server = Self {
-            admission,
+            membership_api,
             console,
             etcd_url,
             api,
@@ -243,7 +248,13 @@ impl Server {
             stop,
         };
         if config.controllers && !config.overrides.controllers.is_empty() {
-            server.start_controllers(&own_identity(persistent)?, token_signer, &config, acme, controllers);
+            server.start_controllers(
+                &election_identity(persistent)?,
+                token_signer,
+                &config,
+                acme,
+                controllers,
+            );
         }
         Ok(server)
     }
@@ -257,7 +268,7 @@ impl Server {
     /// A client with all rights.
     #[must_use]
     pub fn admin_client(&self) -> kube::Client {
-        self.client(admin(), &agent("up"))
+        self.client(admin(), &user_agent("up"))
     }
 
     /// Where a browser on this machine finds the console, if there is one.
@@ -271,7 +282,7 @@ impl Server {
     pub fn console_line(&self) -> Option<String> {
         let (console, url) = (self.console.as_ref()?, self.console_url()?);
         Some(if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
-            format!("console: {url}#code={}", console.first_code(admin()))
+            format!("console: {url}#code={}", console.startup_code(admin()))
         } else {
             format!("console: {url} (`coracle ui` signs you in)")
         })
@@ -298,8 +309,8 @@ impl Server {
 
     /// What lets other masters in; none where an external etcd holds the state.
     #[must_use]
-    pub fn admission(&self) -> Option<&Arc<Admission>> {
-        self.admission.as_ref()
+    pub fn membership_api(&self) -> Option<&Arc<MembershipApi>> {
+        self.membership_api.as_ref()
     }
 
     /// Where the etcd v3 API is served, if it is.
@@ -343,8 +354,8 @@ impl Server {
         };
         tokio::select! {
             error = store => error,
-            error = self.api_tasks.first_end() => error,
-            error = self.tasks.first_end() => error,
+            error = self.api_tasks.first_exit() => error,
+            error = self.tasks.first_exit() => error,
         }
     }
 
@@ -363,14 +374,14 @@ impl Server {
         token_signer: TokenSigner,
         config: &ServerConfig,
         acme: Option<coracle_controllers::AcmeConfig>,
-        shown_in: coracle_controllers::Handle,
+        handle: coracle_controllers::Handle,
     ) {
         let (informers, overrides) = (self.informers.clone(), &config.overrides);
-        let controllers = self.client(manager(), &agent("controller-manager"));
+        let controllers = self.client(controller_manager_user(), &user_agent("controller-manager"));
         let (pki, tools) = (self.pki.clone(), config.test_tools.as_ref());
         let clock = tools.map(|tools| tools.clock.clone()).unwrap_or_default();
         let config = coracle_controllers::Config {
-            signer: Some(Arc::new(move |request, signing| sign(&pki, request, signing))),
+            signer: Some(Arc::new(move |request, signing| sign_csr(&pki, request, signing))),
             token_signer: Some(token_signer),
             load_balancer_range: config.load_balancer_range,
             acme,
@@ -380,23 +391,31 @@ impl Server {
         };
         let service = coracle_controllers::Service::new(config, controllers.clone(), informers.clone())
             .only(overrides.controllers.clone())
-            .with_handle(shown_in);
-        let work = move |stop| service.clone().run(stop);
-        self.elect("kube-controller-manager", controllers, identity, work);
+            .with_handle(handle);
+        let component = move |stop| service.clone().run(stop);
+        self.spawn_leader_elected("kube-controller-manager", controllers, identity, component);
         if !overrides.has_nodes {
             return;
         }
-        let scheduler = self.client(UserInfo::new("system:kube-scheduler", NO_GROUPS), &agent("scheduler"));
+        let scheduler =
+            self.client(UserInfo::new("system:kube-scheduler", NO_GROUPS), &user_agent("scheduler"));
         let config = coracle_scheduler::Config { clock, ..Default::default() };
         let service = coracle_scheduler::Service::new(config, scheduler.clone(), informers);
-        self.elect("kube-scheduler", scheduler, identity, move |stop| service.clone().run(stop));
+        self.spawn_leader_elected("kube-scheduler", scheduler, identity, move |stop| {
+            service.clone().run(stop)
+        });
     }
 
     /// Runs `work` whenever this process holds the Lease `name`. A store that takes no writes for
     /// a while (a full disk, a lost majority) ends a term, never the process: guests and the API
     /// go on, and so does the work once a Lease can be had again.
-    fn elect<F, Fut, E>(&mut self, name: &'static str, client: kube::Client, identity: &str, work: F)
-    where
+    fn spawn_leader_elected<F, Fut, E>(
+        &mut self,
+        name: &'static str,
+        client: kube::Client,
+        identity: &str,
+        component: F,
+    ) where
         F: Fn(CancellationToken) -> Fut + Send + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<anyhow::Error> + Send + 'static,
@@ -404,11 +423,11 @@ impl Server {
         let mut elector = Elector::new(client, "kube-system", name, identity, Durations::default());
         let stop = self.stop.clone();
         self.tasks.spawn(name, async move {
-            let work = move |stop: CancellationToken| {
-                let term = work(stop);
+            let component = move |stop: CancellationToken| {
+                let term = component(stop);
                 async move { term.await.map_err(Into::<anyhow::Error>::into) }
             };
-            elector.run_always(stop, work).await
+            elector.run_always(stop, component).await
         });
     }
 }
@@ -418,7 +437,7 @@ fn admin() -> UserInfo {
 }
 
 /// Who the controllers are to the API server.
-fn manager() -> UserInfo {
+fn controller_manager_user() -> UserInfo {
     UserInfo::new("system:kube-controller-manager", NO_GROUPS)
 }
 
@@ -426,7 +445,11 @@ fn manager() -> UserInfo {
 ///
 /// # Errors
 /// That of the work, or of an election that was lost.
-pub async fn run_as_leader<F, Fut, E>(mut elector: Elector, stop: CancellationToken, work: F) -> Result<()>
+pub async fn run_as_leader<F, Fut, E>(
+    mut elector: Elector,
+    stop: CancellationToken,
+    component: F,
+) -> Result<()>
 where
     F: FnOnce(CancellationToken) -> Fut,
     Fut: Future<Output = Result<(), E>>,
@@ -435,7 +458,7 @@ where
     let mut outcome = Ok(());
     elector
         .run(stop, |stop| async {
-            outcome = work(stop).await.map_err(Into::into);
+            outcome = component(stop).await.map_err(Into::into);
         })
         .await?;
     outcome
@@ -458,7 +481,7 @@ pub fn controllers_config(root_ca_pem: &str) -> coracle_controllers::Config {
 }
 
 /// Signs what Secrets hold for ServiceAccounts, with the key of their other tokens.
-pub(crate) fn secret_tokens(signer: tokens::Signer) -> TokenSigner {
+pub(crate) fn legacy_token_signer(signer: tokens::Signer) -> TokenSigner {
     Arc::new(move |secret, account| {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
         let (secret, account) = (&secret.metadata, &account.metadata);
@@ -473,7 +496,7 @@ pub(crate) fn secret_tokens(signer: tokens::Signer) -> TokenSigner {
 }
 
 /// Signs what the certificate controller has approved.
-fn sign(pki: &Pki, request_pem: &[u8], signing: &Signing) -> Result<String, String> {
+fn sign_csr(pki: &Pki, request_pem: &[u8], signing: &SigningParams) -> Result<String, String> {
     let usage = match (signing.client, signing.server) {
         (true, true) => Usage::Both,
         (false, true) => Usage::Server,
@@ -491,7 +514,7 @@ fn sign(pki: &Pki, request_pem: &[u8], signing: &Signing) -> Result<String, Stri
 /// The user agent of a component; what stands before the slash is its field manager. Those that every
 /// cluster has go by Kubernetes' names, by which tools know whose fields to leave alone.
 #[must_use]
-pub fn agent(component: &str) -> String {
+pub fn user_agent(component: &str) -> String {
     let program = match component {
         "kubelet" => "kubelet".to_owned(),
         "controller-manager" | "proxy" | "scheduler" => format!("kube-{component}"),
@@ -505,7 +528,7 @@ fn api_config(
     pki: &Arc<Pki>,
     fabric_ip: Ipv4Addr,
     store: &Store,
-    admission: Option<Arc<Admission>>,
+    membership_api: Option<Arc<MembershipApi>>,
     renewals: &mut Renewals,
 ) -> Result<coracle_apiserver::Config> {
     let mut sans: Vec<String> = [
@@ -526,16 +549,16 @@ fn api_config(
     sans.push(config.listen.ip().to_string());
     sans.extend(config.security.tls_sans.iter().cloned());
     let request = CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server };
-    let shown = renewals.issued_by(pki, move |pki| {
+    let shown = renewals.issue_with(pki, move |pki| {
         let mut shown = pki.issue(&request)?;
         // Who joins knows the authority by its fingerprint only: it is shown.
         shown.cert_pem.push_str(pki.ca_pem());
         Ok(shown)
     })?;
     let kubelet_client = CertRequest::client("system:apiserver-kubelet-client", Some("system:masters"));
-    let kubelet_client = renewals.issued(pki, kubelet_client)?;
+    let kubelet_client = renewals.issue(pki, kubelet_client)?;
     let front_proxy = CertRequest::client(FrontProxy::NAME, None);
-    let front_proxy = renewals.issued_by(pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
+    let front_proxy = renewals.issue_with(pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
     let kubelet_tls = Arc::new(tls::client_as(Some(&kubelet_client), pki.ca_pem())?);
     let mount = crate::registry::mount(config, store.kv(), kubelet_tls.clone());
     let overrides = &config.overrides;
@@ -559,7 +582,10 @@ fn api_config(
         always_allow: overrides.always_allow,
         compact_every: store.is_external().then_some(COMPACT_EVERY),
         limits: overrides.limits.clone(),
-        extensions: admission.map(|admission| admission as Arc<dyn Extension>).into_iter().collect(),
+        extensions: membership_api
+            .map(|membership_api| membership_api as Arc<dyn Extension>)
+            .into_iter()
+            .collect(),
         clock: Default::default(),
         faults: None,
         mounts: vec![mount, Arc::new(Compiler::new(pki.clone(), config.dir.join("compiled")))],
@@ -608,17 +634,17 @@ fn reachable(address: SocketAddr) -> SocketAddr {
 /// Who this master is in elections: the same after a restart, so that a killed process takes its
 /// lease back at once, and nobody else's, even where machines and paths have the same names.
 /// The data directory's lock makes sure that there is only one of it.
-fn own_identity(dir: Option<&Path>) -> Result<String> {
+fn election_identity(dir: Option<&Path>) -> Result<String> {
     let random = || format!("{:032x}", rand::random::<u128>());
     let Some(dir) = dir else { return Ok(format!("{}_{}", crate::host_name(), random())) };
     let path = dir.join("identity");
-    let known = match std::fs::read_to_string(&path) {
+    let saved = match std::fs::read_to_string(&path) {
         Ok(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
     };
-    if let Some(known) = known {
-        return Ok(known);
+    if let Some(saved) = saved {
+        return Ok(saved);
     }
     let identity = format!("{}_{}", crate::host_name(), random());
     write_private(&path, &identity).with_context(|| format!("cannot write {}", path.display()))?;
@@ -632,12 +658,12 @@ mod tests {
     #[test]
     fn masters_of_one_host_name_are_not_taken_for_each_other() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let first = own_identity(Some(one.path())).unwrap();
-        assert_eq!(own_identity(Some(one.path())).unwrap(), first);
+        let first = election_identity(Some(one.path())).unwrap();
+        assert_eq!(election_identity(Some(one.path())).unwrap(), first);
         // Another machine with the same host name may use the same path.
         std::fs::remove_file(one.path().join("identity")).unwrap();
-        assert_ne!(own_identity(Some(one.path())).unwrap(), first);
-        assert_ne!(own_identity(Some(other.path())).unwrap(), first);
-        assert_ne!(own_identity(None).unwrap(), own_identity(None).unwrap());
+        assert_ne!(election_identity(Some(one.path())).unwrap(), first);
+        assert_ne!(election_identity(Some(other.path())).unwrap(), first);
+        assert_ne!(election_identity(None).unwrap(), election_identity(None).unwrap());
     }
 }

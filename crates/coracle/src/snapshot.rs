@@ -74,19 +74,19 @@ impl Snapshot {
         struct Versioned {
             version: u32,
         }
-        let none = || format!("{} is no snapshot of `coracle snapshot`", dir.display());
-        let text = fs::read_to_string(dir.join(STATE)).with_context(none)?;
+        let not_a_snapshot = || format!("{} is no snapshot of `coracle snapshot`", dir.display());
+        let text = fs::read_to_string(dir.join(STATE)).with_context(not_a_snapshot)?;
         let state = serde_json::from_str::<State>(&text);
         let version = match &state {
             Ok(state) => state.version,
-            Err(_) => serde_json::from_str::<Versioned>(&text).with_context(none)?.version,
+            Err(_) => serde_json::from_str::<Versioned>(&text).with_context(not_a_snapshot)?.version,
         };
         ensure!(
             version == VERSION,
             "{} is a snapshot of another version of Coracle: take it again",
             dir.display()
         );
-        Ok(Self { dir: dir.to_owned(), state: state.with_context(none)? })
+        Ok(Self { dir: dir.to_owned(), state: state.with_context(not_a_snapshot)? })
     }
 
     pub(crate) fn keys(&self) -> &Keys {
@@ -125,8 +125,8 @@ impl Snapshot {
                 request.success.push(Op::Put(PutRequest::new(key.clone(), value)));
             }
         }
-        for some in requests.chunks(RESTORES_MAX) {
-            try_join_all(some.iter().map(|request| kv.txn(request.clone())))
+        for batch in requests.chunks(RESTORES_MAX) {
+            try_join_all(batch.iter().map(|request| kv.txn(request.clone())))
                 .await
                 .context("restoring the snapshot")?;
         }

@@ -21,7 +21,7 @@ enum Power {
     Starting,
     /// Its kubelet has reported the node Ready.
     On,
-    Dying,
+    Stopping,
     Off {
         since: Timestamp,
     },
@@ -40,10 +40,11 @@ impl Switches {
     }
 
     /// The names of the nodes that are off, sorted.
-    pub(crate) fn off(&self) -> Vec<String> {
+    pub(crate) fn powered_off(&self) -> Vec<String> {
         let all = self.lock();
-        let off =
-            all.iter().filter(|(_, switch)| matches!(*switch.0.borrow(), Power::Dying | Power::Off { .. }));
+        let off = all
+            .iter()
+            .filter(|(_, switch)| matches!(*switch.0.borrow(), Power::Stopping | Power::Off { .. }));
         let mut names: Vec<String> = off.map(|(name, _)| name.clone()).collect();
         names.sort_unstable();
         names
@@ -67,14 +68,14 @@ impl Switches {
 impl Switch {
     /// Returns when the node does nothing any more.
     pub(crate) async fn turn_off(&self) {
-        self.change(|power| matches!(power, Power::Starting | Power::On), Power::Dying);
-        self.until(|power| power != Power::Dying).await;
+        self.transition(|power| matches!(power, Power::Starting | Power::On), Power::Stopping);
+        self.until(|power| power != Power::Stopping).await;
     }
 
     /// Returns when the node is Ready, or was turned off again.
     pub(crate) async fn turn_on(&self) {
-        self.until(|power| power != Power::Dying).await;
-        self.change(|power| matches!(power, Power::Off { .. }), Power::Starting);
+        self.until(|power| power != Power::Stopping).await;
+        self.transition(|power| matches!(power, Power::Off { .. }), Power::Starting);
         self.started().await;
     }
 
@@ -85,14 +86,14 @@ impl Switch {
 
     /// Notes when the node is `ready`, and returns when it is to die.
     pub(crate) async fn run(&self, ready: impl Future<Output = ()>) {
-        let noted = async {
+        let mark_ready = async {
             ready.await;
-            self.change(|power| power == Power::Starting, Power::On);
+            self.transition(|power| power == Power::Starting, Power::On);
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            () = noted => {}
-            () = self.until(|power| power == Power::Dying) => {}
+            () = mark_ready => {}
+            () = self.until(|power| power == Power::Stopping) => {}
         }
     }
 
@@ -102,12 +103,12 @@ impl Switch {
         stop.run_until_cancelled(self.until(|power| !matches!(power, Power::Off { .. }))).await.is_some()
     }
 
-    fn change(&self, from: impl Fn(Power) -> bool, to: Power) {
+    fn transition(&self, from: impl Fn(Power) -> bool, to: Power) {
         self.0.send_if_modified(|power| from(*power) && std::mem::replace(power, to) != to);
     }
 
-    async fn until(&self, holds: impl Fn(Power) -> bool) {
+    async fn until(&self, condition: impl Fn(Power) -> bool) {
         // The sender lives as long as `self`.
-        let _ = self.0.subscribe().wait_for(|power| holds(*power)).await;
+        let _ = self.0.subscribe().wait_for(|power| condition(*power)).await;
     }
 }

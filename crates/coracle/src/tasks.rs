@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 /// How long everything but the store's last flush may take to stop: whoever sends SIGTERM may
 /// expect the end within five seconds.
-const STOP_LIMIT: Duration = Duration::from_secs(4);
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// When parts that are told to stop now are dropped. One deadline is shared by all that stop one
 /// after the other.
 #[must_use]
 pub fn stop_deadline() -> Instant {
-    Instant::now() + STOP_LIMIT
+    Instant::now() + STOP_TIMEOUT
 }
 
 /// A set of components. None of them may end before it is told to.
@@ -27,17 +27,17 @@ pub struct Tasks {
 
 impl Tasks {
     /// Starts `work` as component `name`.
-    pub fn spawn<F, E>(&mut self, name: &'static str, work: F)
+    pub fn spawn<F, E>(&mut self, name: &'static str, task: F)
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<anyhow::Error>,
     {
         // An async block would have room for `work` twice.
-        self.set.spawn(work.map(move |ended| (name, ended.map_err(Into::into))));
+        self.set.spawn(task.map(move |result| (name, result.map_err(Into::into))));
     }
 
     /// Waits until a component ends, and says which and why. For ever if there is none.
-    pub async fn first_end(&mut self) -> anyhow::Error {
+    pub async fn first_exit(&mut self) -> anyhow::Error {
         match self.set.join_next().await {
             None => std::future::pending().await,
             Some(Ok((name, Ok(())))) => anyhow::anyhow!("{name} stopped unexpectedly"),
@@ -55,8 +55,8 @@ impl Tasks {
     /// then is dropped. Errors are logged.
     pub async fn finish(mut self, deadline: Instant) {
         let all = async {
-            while let Some(ended) = self.set.join_next().await {
-                match ended {
+            while let Some(result) = self.set.join_next().await {
+                match result {
                     Ok((_, Ok(()))) => {}
                     Ok((name, Err(error))) => tracing::warn!("{name} while stopping: {error:#}"),
                     Err(join) => tracing::warn!("a component panicked while stopping: {join}"),
@@ -78,7 +78,7 @@ mod tests {
         let mut tasks = Tasks::default();
         tasks.spawn("steady", std::future::pending::<anyhow::Result<()>>());
         tasks.spawn("weak", async { Err(anyhow::anyhow!("no disk")) });
-        let error = tasks.first_end().await;
+        let error = tasks.first_exit().await;
         assert_eq!(format!("{error:#}"), "weak failed: no disk");
     }
 

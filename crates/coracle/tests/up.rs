@@ -21,7 +21,7 @@ fn coracle(arguments: &[&str]) -> Command {
 }
 
 /// Node addresses that no other test uses, so that node ports do not collide.
-fn own_ip() -> Ipv4Addr {
+fn unique_ip() -> Ipv4Addr {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     let n = std::process::id().wrapping_mul(17).wrapping_add(COUNTER.fetch_add(1, Ordering::Relaxed));
     let [_, _, a, b] = n.to_be_bytes();
@@ -37,15 +37,15 @@ struct Up {
 
 impl Up {
     fn start(data: &Path, more: &[&str]) -> Self {
-        Self::start_at(own_ip(), data, more)
+        Self::start_at(unique_ip(), data, more)
     }
 
     fn start_at(ip: Ipv4Addr, data: &Path, more: &[&str]) -> Self {
-        Self::start_telling(Stdio::inherit(), ip, data, more)
+        Self::start_with_stderr(Stdio::inherit(), ip, data, more)
     }
 
     /// Starts `up` and reads its output to the kubeconfig line.
-    fn start_telling(stderr: Stdio, ip: Ipv4Addr, data: &Path, more: &[&str]) -> Self {
+    fn start_with_stderr(stderr: Stdio, ip: Ipv4Addr, data: &Path, more: &[&str]) -> Self {
         let mut child = coracle(&["up", "--port", "0", "--node-ip", &ip.to_string()])
             .arg("--data-dir")
             .arg(data)
@@ -96,9 +96,9 @@ fn get(ip: Ipv4Addr, port: u16) -> Option<String> {
 }
 
 fn wait_for_hello(ip: Ipv4Addr) {
-    let began = Instant::now();
+    let started_at = Instant::now();
     while get(ip, 30080).is_none() {
-        assert!(began.elapsed() < Duration::from_secs(60), "hello does not answer");
+        assert!(started_at.elapsed() < Duration::from_secs(60), "hello does not answer");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -106,9 +106,9 @@ fn wait_for_hello(ip: Ipv4Addr) {
 /// Runs to its end; a program that goes on for a minute has not failed as it should.
 fn failure(command: &mut Command) -> String {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let began = Instant::now();
+    let started_at = Instant::now();
     while child.try_wait().unwrap().is_none() {
-        if began.elapsed() > Duration::from_secs(60) {
+        if started_at.elapsed() > Duration::from_secs(60) {
             let _ = child.kill();
             panic!("{command:?} did not end");
         }
@@ -131,10 +131,10 @@ fn up_says_where_everything_is_and_stops_cleanly() {
     let service = up.read_until("service default/hello: ");
     assert_eq!(service, format!("http://{}:30080/", up.ip));
     wait_for_hello(up.ip);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let status = up.signal(Signal::TERM);
     assert_eq!(status.code(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(5), "stopping took {:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(5), "stopping took {:?}", started_at.elapsed());
 }
 
 #[test]
@@ -145,21 +145,21 @@ fn phases_are_told_on_a_terminal_and_nowhere_else() {
     unlockpt(&screen).unwrap();
     let terminal = ptsname(&screen, Vec::new()).unwrap().into_string().unwrap();
     let terminal = File::options().write(true).open(terminal).unwrap();
-    let mut up = Up::start_telling(terminal.into(), own_ip(), dir.path(), &[]);
+    let mut up = Up::start_with_stderr(terminal.into(), unique_ip(), dir.path(), &[]);
     assert_eq!(up.signal(Signal::TERM).code(), Some(0));
-    let mut told = Vec::new();
+    let mut printed = Vec::new();
     // A terminal that nobody writes to any more ends with an error.
-    let _ = File::from(screen).read_to_end(&mut told);
-    let told = String::from_utf8(told).unwrap();
-    let phases: Vec<&str> = told.lines().filter_map(|line| Some(line.split_once(" ms  ")?.1)).collect();
+    let _ = File::from(screen).read_to_end(&mut printed);
+    let printed = String::from_utf8(printed).unwrap();
+    let phases: Vec<&str> = printed.lines().filter_map(|line| Some(line.split_once(" ms  ")?.1)).collect();
     assert_eq!(
         phases,
         ["store is open", "API server answers", "nodes are started", "nodes are Ready"],
-        "{told}"
+        "{printed}"
     );
 
     let file = dir.path().join("stderr");
-    let mut up = Up::start_telling(File::create(&file).unwrap().into(), own_ip(), dir.path(), &[]);
+    let mut up = Up::start_with_stderr(File::create(&file).unwrap().into(), unique_ip(), dir.path(), &[]);
     assert_eq!(up.signal(Signal::TERM).code(), Some(0));
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "");
 }
@@ -176,24 +176,24 @@ fn guests_that_never_rest_do_not_hold_up_the_end() {
     };
     std::fs::write(&manifest, (0..3).map(pod).collect::<String>()).unwrap();
     let mut up = Up::start(&dir.path().join("data"), &["-f", manifest.to_str().unwrap()]);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let logs = dir.path().join("data/node-1/logs");
     let spinning = || {
         let pods = std::fs::read_dir(&logs).into_iter().flatten().flatten();
         pods.filter(|pod| std::fs::read(pod.path().join("c/0.log")).is_ok_and(|log| !log.is_empty())).count()
     };
     while spinning() < 3 {
-        assert!(began.elapsed() < Duration::from_secs(60), "the guests do not start");
+        assert!(started_at.elapsed() < Duration::from_secs(60), "the guests do not start");
         std::thread::sleep(Duration::from_millis(20));
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     assert_eq!(up.signal(Signal::TERM).code(), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(5), "stopping took {:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(5), "stopping took {:?}", started_at.elapsed());
 }
 
 #[test]
 fn two_clusters_at_one_address_do_not_speak_for_each_other() {
-    let ip = own_ip();
+    let ip = unique_ip();
     let dir = tempfile::tempdir().unwrap();
     let start = |name: &str| Up::start_at(ip, &dir.path().join(name), &["--ephemeral", "-f", HELLO]);
     let mut first = start("a");
@@ -210,7 +210,7 @@ fn two_clusters_at_one_address_do_not_speak_for_each_other() {
 #[test]
 fn killed_and_started_again_everything_is_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
-    let ip = own_ip();
+    let ip = unique_ip();
     for round in 0..3 {
         let mut up = Up::start_at(ip, dir.path(), &["-f", HELLO]);
         wait_for_hello(ip);
@@ -222,7 +222,7 @@ fn killed_and_started_again_everything_is_as_it_was() {
 #[test]
 fn ephemeral_leaves_nothing_behind() {
     let temporary = tempfile::tempdir().unwrap();
-    let ip = own_ip().to_string();
+    let ip = unique_ip().to_string();
     let mut child = coracle(&["up", "--port", "0", "--ephemeral", "--agents", "0", "--node-ip", &ip])
         .env("TMPDIR", temporary.path())
         .stdout(Stdio::piped())
@@ -245,16 +245,16 @@ fn a_taken_port_is_named() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let dir = tempfile::tempdir().unwrap();
-    let said = failure(coracle(&["up", "--port", &port]).arg("--data-dir").arg(dir.path()));
-    assert!(said.contains(&port) && said.contains("in use"), "{said}");
+    let printed = failure(coracle(&["up", "--port", &port]).arg("--data-dir").arg(dir.path()));
+    assert!(printed.contains(&port) && printed.contains("in use"), "{printed}");
 }
 
 #[test]
 fn a_data_directory_in_use_is_named_with_its_owner() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start(dir.path(), &["--agents", "0"]);
-    let said = failure(coracle(&["up", "--port", "0"]).arg("--data-dir").arg(dir.path()));
-    assert!(said.contains("in use") && said.contains(&up.child.id().to_string()), "{said}");
+    let printed = failure(coracle(&["up", "--port", "0"]).arg("--data-dir").arg(dir.path()));
+    assert!(printed.contains("in use") && printed.contains(&up.child.id().to_string()), "{printed}");
 }
 
 #[test]
@@ -262,19 +262,19 @@ fn a_data_directory_that_cannot_be_written_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     std::fs::write(&file, "").unwrap();
-    let said = failure(coracle(&["up", "--port", "0"]).arg("--data-dir").arg(file.join("below")));
-    assert!(said.contains("below"), "{said}");
+    let printed = failure(coracle(&["up", "--port", "0"]).arg("--data-dir").arg(file.join("below")));
+    assert!(printed.contains("below"), "{printed}");
     // A directory in which nobody may write, whoever runs the test.
-    let said = failure(&mut coracle(&["up", "--port", "0", "--data-dir", "/proc/self"]));
-    assert!(said.contains("/proc/self") && said.contains("--data-dir"), "{said}");
+    let printed = failure(&mut coracle(&["up", "--port", "0", "--data-dir", "/proc/self"]));
+    assert!(printed.contains("/proc/self") && printed.contains("--data-dir"), "{printed}");
 }
 
 #[test]
 fn a_newer_format_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("VERSION"), "format=99\noldest-reader=98\n").unwrap();
-    let said = failure(coracle(&["up", "--port", "0"]).arg("--data-dir").arg(dir.path()));
-    assert!(said.contains("newer"), "{said}");
+    let printed = failure(coracle(&["up", "--port", "0"]).arg("--data-dir").arg(dir.path()));
+    assert!(printed.contains("newer"), "{printed}");
 }
 
 #[test]
@@ -295,8 +295,8 @@ fn a_broken_manifest_names_file_document_and_field() {
         std::fs::write(&manifest, text).unwrap();
         let data = dir.path().join("data");
         let mut command = coracle(&["up", "--port", "0", "--agents", "0"]);
-        let said = failure(command.arg("--data-dir").arg(&data).arg("-f").arg(&manifest));
-        assert!(said.contains("app.yaml") && said.contains(wanted), "{wanted}: {said}");
+        let printed = failure(command.arg("--data-dir").arg(&data).arg("-f").arg(&manifest));
+        assert!(printed.contains("app.yaml") && printed.contains(wanted), "{wanted}: {printed}");
     }
 }
 
@@ -317,8 +317,8 @@ fn an_external_etcd_that_cannot_be_used_is_named() {
         (&["up", "--datastore-endpoints", secure, "--datastore-cafile", missing], missing),
         (&["up", "--datastore-endpoints", secure, "--datastore-cafile", empty], "holds no certificate"),
     ] {
-        let said = failure(coracle(arguments).args(["--port", "0"]).env("CORACLE_DATA_DIR", dir.path()));
-        assert!(said.contains(wanted), "{arguments:?}: {wanted:?} is not in {said}");
+        let printed = failure(coracle(arguments).args(["--port", "0"]).env("CORACLE_DATA_DIR", dir.path()));
+        assert!(printed.contains(wanted), "{arguments:?}: {wanted:?} is not in {printed}");
     }
     assert!(!dir.path().join("store").exists(), "the embedded store is left alone");
 }

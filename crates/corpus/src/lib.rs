@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{env, fs};
 
 /// Changed copies of each file in an ordinary run.
-const CHANGES: u64 = 60;
+const MUTATIONS: u64 = 60;
 
 /// splitmix64: the same numbers for the same seed.
 pub struct Random(u64);
@@ -38,16 +38,16 @@ impl Random {
 /// When `fuzz` does, with the input.
 pub fn run(
     directory: &str,
-    least: usize,
-    change: impl Fn(&mut Vec<u8>, &[Vec<u8>], &mut Random),
+    files_min: usize,
+    mutate: impl Fn(&mut Vec<u8>, &[Vec<u8>], &mut Random),
     fuzz: impl Fn(&[u8]),
 ) {
     let path = Path::new(env!("CORACLE_ROOT")).join(directory);
     let mut files: Vec<_> = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     let corpus: Vec<Vec<u8>> = files.iter().map(|file| fs::read(file).unwrap()).collect();
-    assert!(corpus.len() >= least, "the corpus is there");
-    run_over(directory, &corpus, change, fuzz);
+    assert!(corpus.len() >= files_min, "the corpus is there");
+    run_over(directory, &corpus, mutate, fuzz);
 }
 
 /// As [`run`], over a corpus that a test makes; `name` is what a finding is told with.
@@ -57,7 +57,7 @@ pub fn run(
 pub fn run_over(
     name: &str,
     corpus: &[Vec<u8>],
-    change: impl Fn(&mut Vec<u8>, &[Vec<u8>], &mut Random),
+    mutate: impl Fn(&mut Vec<u8>, &[Vec<u8>], &mut Random),
     fuzz: impl Fn(&[u8]),
 ) {
     let check = |data: &[u8]| {
@@ -65,20 +65,20 @@ pub fn run_over(
         assert!(found.is_ok(), "what {name} is for fails on {}", data.escape_ascii());
     };
     corpus.iter().for_each(|data| check(data));
-    let lasts = env::var("FUZZ_SECONDS").ok().and_then(|text| text.parse().ok()).map(Duration::from_secs);
-    let first = match lasts {
+    let duration = env::var("FUZZ_SECONDS").ok().and_then(|text| text.parse().ok()).map(Duration::from_secs);
+    let first = match duration {
         Some(_) => SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs(),
         None => 0,
     };
-    let began = Instant::now();
+    let started_at = Instant::now();
     for seed in first.. {
-        if lasts.map_or(seed >= CHANGES, |lasts| began.elapsed() >= lasts) {
+        if duration.map_or(seed >= MUTATIONS, |duration| started_at.elapsed() >= duration) {
             break;
         }
         for (n, data) in corpus.iter().enumerate() {
-            let mut changed = data.clone();
-            change(&mut changed, corpus, &mut Random(seed << 16 | n as u64));
-            check(&changed);
+            let mut mutated = data.clone();
+            mutate(&mut mutated, corpus, &mut Random(seed << 16 | n as u64));
+            check(&mutated);
         }
     }
 }

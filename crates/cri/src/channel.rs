@@ -52,9 +52,9 @@ impl Service<Request<Body>> for Channel {
         match self {
             Self::Socket(channel) => Box::pin(channel.call(request)),
             Self::Direct(routes) => {
-                let mut answer = Box::pin(routes.call(request));
+                let mut future = Box::pin(routes.call(request));
                 Box::pin(poll_fn(move |context| {
-                    match catch_unwind(AssertUnwindSafe(|| answer.as_mut().poll(context))) {
+                    match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context))) {
                         Ok(Poll::Pending) => Poll::Pending,
                         Ok(Poll::Ready(Ok(response))) => Poll::Ready(Ok(response)),
                         Err(_) => Poll::Ready(Ok(Status::internal("the runtime panicked").into_http())),

@@ -48,7 +48,7 @@ pub const REQUESTS_FAILED: &str = "container_http_requests_failed_total";
 pub const MODULE_INFO: &str = "module";
 /// Metadata of the call for events: its caller makes and starts containers itself, and need only be told how
 /// they end.
-pub const ENDS_SUFFICE: &str = "coracle-ends-suffice";
+pub const TERMINATION_EVENTS_ONLY: &str = "coracle-ends-suffice";
 
 pub use channel::Channel;
 pub use dial::dial;

@@ -32,7 +32,7 @@ const CLUSTER_SCOPED: [&str; 10] = [
     "apiservices",
 ];
 
-type Answer = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>>;
+type HttpResponse = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>>;
 
 /// The server. Cheap to clone.
 #[derive(Clone, Default)]
@@ -46,7 +46,7 @@ struct State {
     objects: BTreeMap<(String, String, String), Value>,
     revision: u64,
     watchers: Vec<(String, mpsc::UnboundedSender<Value>)>,
-    silenced: HashSet<&'static str>,
+    unavailable: HashSet<&'static str>,
     watches: usize,
     breaks_lists: bool,
 }
@@ -57,18 +57,18 @@ impl FakeApi {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
-            async move { Ok::<_, Infallible>(api.answer(name, request).await) }
+            async move { Ok::<_, Infallible>(api.handle(name, request).await) }
         });
         kube::Client::new(service, "default")
     }
 
     /// Refuses every request of a client from now on, or serves it again.
-    pub fn silence(&self, name: &'static str, silent: bool) {
+    pub fn set_unavailable(&self, name: &'static str, is_unavailable: bool) {
         let mut state = self.state.lock();
-        if silent {
-            state.silenced.insert(name)
+        if is_unavailable {
+            state.unavailable.insert(name)
         } else {
-            state.silenced.remove(name)
+            state.unavailable.remove(name)
         };
     }
 
@@ -104,9 +104,9 @@ impl FakeApi {
         self.state.lock().watches
     }
 
-    async fn answer(&self, client: &'static str, request: Request<Body>) -> Answer {
-        if self.state.lock().silenced.contains(client) {
-            return refusal(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable");
+    async fn handle(&self, client: &'static str, request: Request<Body>) -> HttpResponse {
+        if self.state.lock().unavailable.contains(client) {
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable");
         }
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let body = request.into_body().collect().await.unwrap().to_bytes();
@@ -129,22 +129,22 @@ impl FakeApi {
         match (method, state.objects.get(&key).cloned()) {
             (Method::POST, _) => {
                 let meta = &body["metadata"];
-                let made_up =
+                let generated =
                     format!("{}{}", meta["generateName"].as_str().unwrap_or_default(), state.revision);
-                let name = meta["name"].as_str().map_or(made_up, str::to_owned);
+                let name = meta["name"].as_str().map_or(generated, str::to_owned);
                 let key = (key.0, key.1, name);
                 if state.objects.contains_key(&key) {
-                    return refusal(StatusCode::CONFLICT, "AlreadyExists");
+                    return error_response(StatusCode::CONFLICT, "AlreadyExists");
                 }
-                whole(&state.store(key, body))
+                json_response(&state.store(key, body))
             }
-            (_, None) => refusal(StatusCode::NOT_FOUND, "NotFound"),
-            (Method::GET, Some(found)) => whole(&found),
+            (_, None) => error_response(StatusCode::NOT_FOUND, "NotFound"),
+            (Method::GET, Some(found)) => json_response(&found),
             (Method::PUT, Some(found)) if version(&body).is_some_and(|v| Some(v) != version(&found)) => {
-                refusal(StatusCode::CONFLICT, "Conflict")
+                error_response(StatusCode::CONFLICT, "Conflict")
             }
-            (Method::PUT, Some(_)) => whole(&state.store(key, body)),
-            (_, Some(_)) => refusal(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
+            (Method::PUT, Some(_)) => json_response(&state.store(key, body)),
+            (_, Some(_)) => error_response(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
         }
     }
 }
@@ -165,10 +165,10 @@ impl State {
             meta["namespace"] = key.1.clone().into();
         }
         meta["name"] = key.2.clone().into();
-        let known = self.objects.get(&key).map(|known| known["metadata"]["uid"].clone());
-        let kind = if known.is_some() { "MODIFIED" } else { "ADDED" };
-        meta["uid"] = known.unwrap_or_else(|| format!("uid-{}", self.revision).into());
-        self.tell(&key.0, kind, &object);
+        let existing = self.objects.get(&key).map(|existing| existing["metadata"]["uid"].clone());
+        let kind = if existing.is_some() { "MODIFIED" } else { "ADDED" };
+        meta["uid"] = existing.unwrap_or_else(|| format!("uid-{}", self.revision).into());
+        self.broadcast(&key.0, kind, &object);
         self.objects.insert(key, object.clone());
         object
     }
@@ -177,16 +177,16 @@ impl State {
         let mut object = self.objects.remove(key).unwrap();
         self.revision += 1;
         object["metadata"]["resourceVersion"] = self.revision.to_string().into();
-        self.tell(&key.0, "DELETED", &object);
+        self.broadcast(&key.0, "DELETED", &object);
     }
 
-    fn tell(&mut self, kind: &str, what: &str, object: &Value) {
-        let event = json!({ "type": what, "object": object });
+    fn broadcast(&mut self, kind: &str, event_type: &str, object: &Value) {
+        let event = json!({ "type": event_type, "object": object });
         self.watchers.retain(|(plural, watcher)| plural != kind || watcher.send(event.clone()).is_ok());
     }
 
     /// A streamed list, and what happens after it.
-    fn watch(&mut self, plural: &str) -> Answer {
+    fn watch(&mut self, plural: &str) -> HttpResponse {
         self.watches += 1;
         let (sender, receiver) = mpsc::unbounded_channel();
         for (_, object) in self.objects.iter().filter(|(key, _)| key.0 == plural) {
@@ -215,16 +215,16 @@ impl State {
     }
 }
 
-fn whole(value: &Value) -> Answer {
+fn json_response(value: &Value) -> HttpResponse {
     let bytes = Bytes::from(value.to_string());
     Response::new(http_body_util::Full::new(bytes).boxed_unsync())
 }
 
-fn refusal(code: StatusCode, reason: &str) -> Answer {
-    let mut answer = whole(&json!({
+fn error_response(code: StatusCode, reason: &str) -> HttpResponse {
+    let mut response = json_response(&json!({
         "kind": "Status", "apiVersion": "v1", "status": "Failure",
         "code": code.as_u16(), "reason": reason, "message": reason,
     }));
-    *answer.status_mut() = code;
-    answer
+    *response.status_mut() = code;
+    response
 }

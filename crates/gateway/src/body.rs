@@ -57,7 +57,7 @@ impl IncomingBody {
 pub(crate) enum UploadState {
     /// Complete, or it waits for the endpoint.
     Sent,
-    WaitsForClient,
+    AwaitingClient,
     TooLarge,
     /// The client has gone, or broke the framing.
     Broken,
@@ -76,7 +76,7 @@ impl Upload {
     }
 
     pub(crate) fn state(&self) -> UploadState {
-        let known = [UploadState::WaitsForClient, UploadState::TooLarge, UploadState::Broken];
+        let known = [UploadState::AwaitingClient, UploadState::TooLarge, UploadState::Broken];
         let state = self.state.load(Ordering::Relaxed);
         known.into_iter().find(|it| *it as u8 == state).unwrap_or(UploadState::Sent)
     }
@@ -107,7 +107,7 @@ pub(crate) struct ClientBody {
 }
 
 impl RequestBody {
-    pub(crate) fn of_client(
+    pub(crate) fn from_client(
         received: IncomingBody,
         bytes_max: u64,
         upload: Arc<Upload>,
@@ -127,7 +127,7 @@ impl RequestBody {
 
 impl ClientBody {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        self.upload.set(UploadState::WaitsForClient);
+        self.upload.set(UploadState::AwaitingClient);
         let frame = ready!(self.received.poll_frame(cx)).transpose();
         let frame = frame.inspect_err(|_| self.upload.set(UploadState::Broken))?;
         self.upload.set(UploadState::Sent);

@@ -39,13 +39,17 @@ impl Challenges {
     }
 
     /// The body for a request of HTTP-01. Other tokens are left to the routes: an application may be a client of ACME.
-    pub(crate) fn http_answer(&self, host: &str, path: &str) -> Option<Bytes> {
+    pub(crate) fn http01_response(&self, host: &str, path: &str) -> Option<Bytes> {
         let token = challenges::token(path)?;
-        challenges::http_answer(&*self.get(host)?, token).map(Bytes::copy_from_slice)
+        challenges::http_response(&*self.get(host)?, token).map(Bytes::copy_from_slice)
     }
 
     /// The settings for a handshake of TLS-ALPN-01.
-    pub(crate) fn tls_answer(&self, hello: &ClientHello<'_>, server_name: &str) -> Option<ServerConfig> {
+    pub(crate) fn tls_alpn01_config(
+        &self,
+        hello: &ClientHello<'_>,
+        server_name: &str,
+    ) -> Option<ServerConfig> {
         hello.alpn()?.find(|protocol| *protocol == ALPN)?;
         let secret = self.get(server_name)?;
         let pem = |key| Some(&secret.data.as_ref()?.get(key)?.0);

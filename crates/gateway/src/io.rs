@@ -21,11 +21,11 @@ pub(crate) type BoxIo = Box<dyn Io>;
 
 /// Hears of what passes through an [`Observed`] connection.
 pub(crate) trait Observer: Unpin {
-    fn received(&self, bytes: &[u8]);
+    fn on_read(&self, bytes: &[u8]);
     /// After each write: whether it has to wait for the peer.
-    fn sent(&self, is_blocked: bool);
+    fn on_write(&self, is_blocked: bool);
     /// The same after each flush, which need not have had anything to send.
-    fn flushed(&self, _is_blocked: bool) {}
+    fn on_flush(&self, _is_blocked: bool) {}
 }
 
 /// A connection of which some bytes were read already, and are read again.
@@ -36,17 +36,17 @@ pub(crate) struct Observed<O> {
 }
 
 impl Observer for () {
-    fn received(&self, _: &[u8]) {}
-    fn sent(&self, _: bool) {}
+    fn on_read(&self, _: &[u8]) {}
+    fn on_write(&self, _: bool) {}
 }
 
 /// Is set whenever a byte moves.
 impl Observer for &AtomicBool {
-    fn received(&self, _: &[u8]) {
+    fn on_read(&self, _: &[u8]) {
         self.store(true, Ordering::Relaxed);
     }
 
-    fn sent(&self, is_blocked: bool) {
+    fn on_write(&self, is_blocked: bool) {
         self.fetch_or(!is_blocked, Ordering::Relaxed);
     }
 }
@@ -58,10 +58,12 @@ pub(crate) fn rewind(io: BoxIo, unread: Bytes) -> BoxIo {
 
 /// Carries bytes both ways until both sides have finished, one fails, or none has moved for `idle` to twice that.
 pub(crate) async fn splice(client: BoxIo, mut endpoint: BoxIo, idle: Duration) {
-    let has_moved = AtomicBool::new(false);
-    let mut client = Observed { io: client, unread: Bytes::new(), observer: &has_moved };
+    let has_progress = AtomicBool::new(false);
+    let mut client = Observed { io: client, unread: Bytes::new(), observer: &has_progress };
     let mut copy = std::pin::pin!(tokio::io::copy_bidirectional(&mut client, &mut endpoint));
-    while tokio::time::timeout(idle, &mut copy).await.is_err() && has_moved.swap(false, Ordering::Relaxed) {}
+    while tokio::time::timeout(idle, &mut copy).await.is_err() && has_progress.swap(false, Ordering::Relaxed)
+    {
+    }
 }
 
 impl<O: Observer> AsyncRead for Observed<O> {
@@ -74,7 +76,7 @@ impl<O: Observer> AsyncRead for Observed<O> {
             buf.put_slice(&this.unread[..count]);
             this.unread.advance(count);
         }
-        this.observer.received(&buf.filled()[before..]);
+        this.observer.on_read(&buf.filled()[before..]);
         Poll::Ready(Ok(()))
     }
 }
@@ -82,7 +84,7 @@ impl<O: Observer> AsyncRead for Observed<O> {
 impl<O: Observer> AsyncWrite for Observed<O> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write(cx, data);
-        self.observer.sent(polled.is_pending());
+        self.observer.on_write(polled.is_pending());
         polled
     }
 
@@ -97,7 +99,7 @@ impl<O: Observer> AsyncWrite for Observed<O> {
             return self.poll_write(cx, &whole[..length]);
         }
         let polled = Pin::new(&mut self.io).poll_write_vectored(cx, data);
-        self.observer.sent(polled.is_pending());
+        self.observer.on_write(polled.is_pending());
         polled
     }
 
@@ -107,7 +109,7 @@ impl<O: Observer> AsyncWrite for Observed<O> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.io).poll_flush(cx);
-        self.observer.flushed(polled.is_pending());
+        self.observer.on_flush(polled.is_pending());
         polled
     }
 

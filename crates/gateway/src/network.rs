@@ -55,7 +55,8 @@ impl Network {
 
 /// An ExternalName must not lead to what trusts the node: its loopback, or a cloud's metadata service.
 async fn connect_from_host(host: &str, port: u16) -> io::Result<BoxIo> {
-    let is_allowed = |address: &std::net::SocketAddr| coracle_network::out_of_bounds(address.ip()).is_none();
+    let is_allowed =
+        |address: &std::net::SocketAddr| coracle_network::forbidden_reason(address.ip()).is_none();
     let allowed: Vec<_> = tokio::net::lookup_host((host, port)).await?.filter(is_allowed).collect();
     Ok(Box::new(tokio::net::TcpStream::connect(&allowed[..]).await?))
 }

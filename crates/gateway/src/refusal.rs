@@ -13,16 +13,16 @@ pub const SERVER: &str = "coracle-gateway";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) status: StatusCode,
-    pub(crate) why: Cow<'static, str>,
+    pub(crate) message: Cow<'static, str>,
 }
 
 impl Refusal {
-    pub(crate) fn new(status: StatusCode, why: impl Into<Cow<'static, str>>) -> Self {
-        Self { status, why: why.into() }
+    pub(crate) fn new(status: StatusCode, message: impl Into<Cow<'static, str>>) -> Self {
+        Self { status, message: message.into() }
     }
 
-    pub(crate) fn bad_request(why: &'static str) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, why)
+    pub(crate) fn bad_request(message: &'static str) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
     }
 
     /// As text; or as gRPC has it, in the headers of a 200 ("Trailers-Only").
@@ -33,12 +33,12 @@ impl Refusal {
             let headers = response.headers_mut();
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
             headers.insert("grpc-status", self.grpc_status().into());
-            if let Ok(why) = HeaderValue::from_str(&self.why.replace('%', "%25")) {
-                headers.insert("grpc-message", why);
+            if let Ok(message) = HeaderValue::from_str(&self.message.replace('%', "%25")) {
+                headers.insert("grpc-message", message);
             }
         } else {
             *response.status_mut() = self.status;
-            *response.body_mut() = format!("{}\n", self.why).into();
+            *response.body_mut() = format!("{}\n", self.message).into();
             response
                 .headers_mut()
                 .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));

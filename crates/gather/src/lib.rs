@@ -18,7 +18,7 @@ use tonic::transport::server::Connected;
 
 /// Bytes that are kept at most. Beyond it, and for larger writes, whoever writes waits for the
 /// connection.
-const KEPT_BYTES_MAX: usize = 64 * 1024;
+const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// Writes of this size gain nothing from being put together: it is that of a TLS record.
 const LARGE_BYTES: usize = 16 * 1024;
 
@@ -26,30 +26,30 @@ const LARGE_BYTES: usize = 16 * 1024;
 #[derive(Debug)]
 pub struct Gather<S> {
     stream: S,
-    gathers: bool,
-    kept: BytesMut,
+    enabled: bool,
+    buffer: BytesMut,
     /// Whether what is kept was to be flushed.
-    due: bool,
+    flush_pending: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Gather<S> {
     /// Puts writes to `stream` together if it `gathers`.
     #[must_use]
-    pub fn new(stream: S, gathers: bool) -> Self {
-        Self { stream, gathers, kept: BytesMut::new(), due: false }
+    pub fn new(stream: S, enabled: bool) -> Self {
+        Self { stream, enabled, buffer: BytesMut::new(), flush_pending: false }
     }
 
     /// Writes down what is kept.
     fn drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.kept.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.kept))? {
+        while !self.buffer.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.kept.advance(written),
+                written => self.buffer.advance(written),
             }
         }
-        if self.due {
+        if self.flush_pending {
             ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
-            self.due = false;
+            self.flush_pending = false;
         }
         Poll::Ready(Ok(()))
     }
@@ -61,7 +61,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gather<S> {
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.due
+        if self.flush_pending
             && let Poll::Ready(Err(error)) = self.drain(cx)
         {
             return Poll::Ready(Err(error));
@@ -81,13 +81,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Gather<S> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
-        if !self.gathers || bytes >= LARGE_BYTES || self.kept.len() + bytes > KEPT_BYTES_MAX {
+        if !self.enabled || bytes >= LARGE_BYTES || self.buffer.len() + bytes > BUFFER_BYTES_MAX {
             ready!(self.drain(cx))?;
         }
-        if !self.gathers || bytes >= LARGE_BYTES {
+        if !self.enabled || bytes >= LARGE_BYTES {
             return Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
         }
-        parts.iter().for_each(|part| self.kept.extend_from_slice(part));
+        parts.iter().for_each(|part| self.buffer.extend_from_slice(part));
         Poll::Ready(Ok(bytes))
     }
 
@@ -96,11 +96,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.kept.is_empty() {
+        if self.buffer.is_empty() {
             return Pin::new(&mut self.stream).poll_flush(cx);
         }
-        if !self.due {
-            self.due = true;
+        if !self.flush_pending {
+            self.flush_pending = true;
             cx.waker().wake_by_ref();
         }
         Poll::Ready(Ok(()))
@@ -182,7 +182,7 @@ mod tests {
         let piece = [0; 1000];
         let taken =
             (0..1000).take_while(|_| Pin::new(&mut stream).poll_write(&mut cx, &piece).is_ready()).count();
-        assert!(taken * piece.len() <= KEPT_BYTES_MAX + 1024 && taken > 10, "{taken}");
+        assert!(taken * piece.len() <= BUFFER_BYTES_MAX + 1024 && taken > 10, "{taken}");
     }
 
     #[tokio::test]

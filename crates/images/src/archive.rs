@@ -116,9 +116,9 @@ impl Puller {
         path: &Path,
         name: Option<&Reference>,
     ) -> Result<Vec<(Reference, ImageInfo)>, ArchiveError> {
-        let (ingest, file) = (self.store().ingest()?, path.to_owned());
+        let (ingest, file) = (self.store().ingest_dir()?, path.to_owned());
         let read = tokio::task::spawn_blocking(move || stage(&file, &ingest)).await;
-        let index = read.map_err(|error| PullError::GivenUp(error.to_string()))??;
+        let index = read.map_err(|error| PullError::Aborted(error.to_string()))??;
         let entries = match Document::parse(&index).map_err(PullError::from)? {
             Document::Index(index) => index.manifests,
             Document::Image(_) => return Err(ArchiveError::NoImage("its index.json is no index")),
@@ -131,13 +131,13 @@ impl Puller {
             let Some(name) = name.cloned().or_else(|| name_of(&entry)) else {
                 return Err(ArchiveError::NoImage("it does not name its image: give a name with a tag"));
             };
-            let image = self.take(&entry, &name).await?;
+            let image = self.import_image(&entry, &name).await?;
             loaded.push((name, image));
         }
         if loaded.is_empty() { Err(ArchiveError::NoImage("it holds no image")) } else { Ok(loaded) }
     }
 
-    async fn take(&self, entry: &Descriptor, name: &Reference) -> Result<ImageInfo, PullError> {
+    async fn import_image(&self, entry: &Descriptor, name: &Reference) -> Result<ImageInfo, PullError> {
         let read = |digest: Digest| {
             let (mut file, path) = open(self.inner(), &digest)?;
             let mut bytes = Vec::new();
@@ -147,14 +147,14 @@ impl Puller {
         };
         let (mut id, mut body) = (entry.digest, read(entry.digest)?);
         if let Document::Index(index) = Document::parse(&body)? {
-            id = form::choose(&index)?.digest;
+            id = form::select_manifest(&index)?.digest;
             body = read(id)?;
         }
         let progress = Progress::default();
         let fetcher =
             Fetcher { inner: self.inner(), session: None, progress: &progress, purpose: Purpose::Run };
         let image = assemble(&fetcher, body.into(), id, names(name, entry.digest, id)).await?;
-        let ingest = self.store().ingest()?;
+        let ingest = self.store().ingest_dir()?;
         for digest in [entry.digest, id] {
             disk::remove(&ingest.join(digest.to_hex()))?;
         }
@@ -170,15 +170,15 @@ fn name_of(entry: &Descriptor) -> Option<Reference> {
 }
 
 /// What is wrong with a file that is no archive, or one of something else.
-const FOREIGN_FILE: &str = "it is neither a WebAssembly module nor an archive of images";
+const NOT_AN_ARCHIVE: &str = "it is neither a WebAssembly module nor an archive of images";
 const OLD_DOCKER: &str =
     "it was written by an old `docker save`: use Docker 25 or newer, or `skopeo copy … oci-archive:FILE`";
 
 /// Puts the blobs of an archive where fetched ones are; its index.
 fn stage(path: &Path, ingest: &Path) -> Result<Vec<u8>, ArchiveError> {
-    let source = unpack::reader(unpack::open(path)?).map_err(DiskError::new("read", path))?;
+    let source = unpack::decompress(unpack::open(path)?).map_err(DiskError::new("read", path))?;
     let (mut index, mut is_old_docker, mut is_archive) = (None, false, false);
-    let read = unpack::each(source.take(ARCHIVE_BYTES_MAX), |member, content| {
+    let read = unpack::for_each_member(source.take(ARCHIVE_BYTES_MAX), |member, content| {
         is_archive = true;
         let name = String::from_utf8_lossy(&member.name).trim_start_matches("./").to_owned();
         if !matches!(member.kind, EntryType::Regular | EntryType::Continuous) {
@@ -193,33 +193,33 @@ fn stage(path: &Path, ingest: &Path) -> Result<Vec<u8>, ArchiveError> {
             let digest: Digest = format!("sha256:{digest}")
                 .parse()
                 .map_err(|error: crate::InvalidDigest| UnpackError::Archive(error.to_string()))?;
-            keep(content, &digest, ingest)?;
+            stage_blob(content, &digest, ingest)?;
         } else if name == "manifest.json" {
             is_old_docker = true;
         }
         Ok(())
     });
     match read {
-        Err(UnpackError::Archive(_)) if !is_archive => return Err(ArchiveError::NoImage(FOREIGN_FILE)),
+        Err(UnpackError::Archive(_)) if !is_archive => return Err(ArchiveError::NoImage(NOT_AN_ARCHIVE)),
         other => other?,
     }
-    index.ok_or(ArchiveError::NoImage(if is_old_docker { OLD_DOCKER } else { FOREIGN_FILE }))
+    index.ok_or(ArchiveError::NoImage(if is_old_docker { OLD_DOCKER } else { NOT_AN_ARCHIVE }))
 }
 
-fn keep(content: &mut dyn Read, digest: &Digest, ingest: &Path) -> Result<(), UnpackError> {
-    let aside = ingest.join(format!("{}.{:016x}.part", digest.to_hex(), rand::random::<u64>()));
+fn stage_blob(content: &mut dyn Read, digest: &Digest, ingest: &Path) -> Result<(), UnpackError> {
+    let temp_path = ingest.join(format!("{}.{:016x}.part", digest.to_hex(), rand::random::<u64>()));
     let target = ingest.join(digest.to_hex());
-    let kept = unpack::write_hashed(content, &aside).and_then(|found| {
+    let staged = unpack::write_hashed(content, &temp_path).and_then(|found| {
         if found != *digest {
             return Err(UnpackError::Archive(format!("what it calls {digest} is {found}")));
         }
-        std::fs::rename(&aside, &target).map_err(DiskError::new("write", &target))?;
+        std::fs::rename(&temp_path, &target).map_err(DiskError::new("write", &target))?;
         Ok(())
     });
-    if kept.is_err() {
-        let _ = std::fs::remove_file(&aside);
+    if staged.is_err() {
+        let _ = std::fs::remove_file(&temp_path);
     }
-    kept
+    staged
 }
 
 #[cfg(test)]
@@ -231,6 +231,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("noise");
         std::fs::write(&path, [0xd7; 5000]).unwrap();
-        assert_eq!(stage(&path, dir.path()).unwrap_err().to_string(), FOREIGN_FILE);
+        assert_eq!(stage(&path, dir.path()).unwrap_err().to_string(), NOT_AN_ARCHIVE);
     }
 }

@@ -91,7 +91,7 @@ impl CodeCache {
         };
         let tag = disk.tag(module, target, code);
         disk::replace(&disk.path(module, target), &[MAGIC, tag.as_ref(), code])?;
-        disk.shrink();
+        disk.evict();
         Ok(())
     }
 
@@ -99,10 +99,10 @@ impl CodeCache {
     ///
     /// # Errors
     /// When it cannot be written.
-    pub fn copy_to(&self, other: &Self, wanted: impl Fn(&Digest) -> bool) -> Result<(), DiskError> {
+    pub fn copy_to(&self, other: &Self, predicate: impl Fn(&Digest) -> bool) -> Result<(), DiskError> {
         let (Some(from), Some(to)) = (&self.disk, &other.disk) else { return Ok(()) };
-        for (module, target) in from.files().iter().filter_map(|(path, _)| of_path(path)) {
-            if wanted(&module)
+        for (module, target) in from.files().iter().filter_map(|(path, _)| parse_file_name(path)) {
+            if predicate(&module)
                 && !to.path(&module, &target).exists()
                 && let Some(code) = self.get(&module, &target)
             {
@@ -128,7 +128,7 @@ impl CodeCache {
 }
 
 /// What a file's name says.
-fn of_path(path: &Path) -> Option<(Digest, Target)> {
+fn parse_file_name(path: &Path) -> Option<(Digest, Target)> {
     let (module, rest) = path.file_name()?.to_str()?.split_once('-')?;
     let (processor, engine) = rest.rsplit_once('-')?;
     let digest = |hex: &str| format!("sha256:{hex}").parse().ok();
@@ -189,7 +189,7 @@ impl OnDisk {
             .collect()
     }
 
-    fn shrink(&self) {
+    fn evict(&self) {
         let mut files = self.files();
         let mut total: u64 = files.iter().map(|(_, meta)| meta.len()).sum();
         files.sort_by_key(|(_, meta)| meta.modified().unwrap_or(SystemTime::UNIX_EPOCH));

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 pub struct Digest([u8; 32]);
 
 /// Bytes of a text that is shown when it is no digest.
-const SHOWN_BYTES_MAX: usize = 80;
+const QUOTE_BYTES_MAX: usize = 80;
 
 /// Text that is not `sha256:` and 64 lower-case hex digits.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl FromStr for Digest {
 
     fn from_str(text: &str) -> Result<Self, InvalidDigest> {
         // Every name of an image is met here first, to find out that it is none.
-        let invalid = || InvalidDigest(text[..text.floor_char_boundary(SHOWN_BYTES_MAX)].to_owned());
+        let invalid = || InvalidDigest(text[..text.floor_char_boundary(QUOTE_BYTES_MAX)].to_owned());
         let digits = text.strip_prefix("sha256:").ok_or_else(invalid)?;
         if digits.bytes().any(|b| b.is_ascii_uppercase()) {
             return Err(invalid());

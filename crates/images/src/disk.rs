@@ -38,24 +38,24 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), DiskError> {
 /// Replaces `path` with `parts` joined. After it returns, the new content survives a
 /// power loss; before, the old content is untouched.
 pub(crate) fn replace(path: &Path, parts: &[&[u8]]) -> Result<(), DiskError> {
-    let aside = aside(path);
+    let temp = temp_path(path);
     let written =
-        write_synced(&aside, parts).and_then(|()| fs::rename(&aside, path)).and_then(|()| sync_parent(path));
+        write_synced(&temp, parts).and_then(|()| fs::rename(&temp, path)).and_then(|()| sync_parent(path));
     if written.is_err() {
-        let _ = fs::remove_file(&aside);
+        let _ = fs::remove_file(&temp);
     }
     written.map_err(DiskError::new("write", path))
 }
 
 /// Writes `path` unless it exists, in one step. False when it does.
 pub(crate) fn create_once(path: &Path, content: &[u8]) -> Result<bool, DiskError> {
-    let aside = aside(path);
-    let linked = write_synced(&aside, &[content]).and_then(|()| match fs::hard_link(&aside, path) {
+    let temp = temp_path(path);
+    let linked = write_synced(&temp, &[content]).and_then(|()| match fs::hard_link(&temp, path) {
         Ok(()) => sync_parent(path).map(|()| true),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         Err(error) => Err(error),
     });
-    let _ = fs::remove_file(&aside);
+    let _ = fs::remove_file(&temp);
     linked.map_err(DiskError::new("write", path))
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn lock(path: &Path) -> Result<File, DiskError> {
 }
 
 /// A name in the same directory that no other writer uses.
-fn aside(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
     name.push(format!(".{:016x}.tmp", rand::random::<u64>()));
     path.with_file_name(name)

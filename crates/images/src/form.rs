@@ -26,7 +26,7 @@ pub enum Purpose {
 
 /// What a layer holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Layer {
+pub(crate) enum LayerKind {
     /// A module or component, as it is.
     Module,
     /// Files, in a tar that may be compressed.
@@ -35,13 +35,13 @@ pub(crate) enum Layer {
 
 /// An image that cannot run here.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum FormError {
+pub enum FormatError {
     /// It holds programs for a machine.
     #[error(
         "it is a {0} image, and this node runs WebAssembly only: build the program for wasm32-wasip1 or \
          wasm32-wasip2 and push that"
     )]
-    Foreign(Platform),
+    NativePlatform(Platform),
     /// An index that offers nothing.
     #[error("its index lists no image")]
     EmptyIndex,
@@ -52,35 +52,36 @@ pub enum FormError {
 
 /// Which layers mean something here.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Form<'a> {
+pub(crate) struct ImageFormat<'a> {
     /// Layers of use, lowest first, with their place in the manifest.
-    pub(crate) layers: Vec<(usize, &'a Descriptor, Layer)>,
+    pub(crate) layers: Vec<(usize, &'a Descriptor, LayerKind)>,
 }
 
-impl<'a> Form<'a> {
+impl<'a> ImageFormat<'a> {
     /// Decides by manifest and configuration. Layers of unknown types beside others (documentation,
     /// signatures) belong to the image and mean nothing to a container.
     ///
     /// # Errors
     /// See [`FormError`].
-    pub(crate) fn of(manifest: &'a Manifest, config: &[u8], purpose: Purpose) -> Result<Self, FormError> {
+    pub(crate) fn of(manifest: &'a Manifest, config: &[u8], purpose: Purpose) -> Result<Self, FormatError> {
         let known = manifest.layers.iter().enumerate();
-        let layers: Vec<_> =
-            known.filter_map(|(at, layer)| Some((at, layer, kind(&layer.media_type)?))).collect();
+        let layers: Vec<_> = known
+            .filter_map(|(position, layer)| Some((position, layer, layer_kind(&layer.media_type)?)))
+            .collect();
         if layers.is_empty() {
             let types: Vec<&str> = manifest.layers.iter().map(|layer| layer.media_type.as_str()).collect();
-            return Err(FormError::NoProgram(if types.is_empty() {
+            return Err(FormatError::NoProgram(if types.is_empty() {
                 "none".into()
             } else {
                 types.join(", ")
             }));
         }
-        let has_module = layers.iter().any(|(.., layer)| *layer == Layer::Module);
+        let has_module = layers.iter().any(|(.., layer)| *layer == LayerKind::Module);
         // An artifact's configuration may be anything; it then names no platform.
         let platform = ImageConfig::parse(config).unwrap_or_default().platform;
         let runs = purpose == Purpose::Run;
-        if runs && !has_module && is_foreign(&platform) && !speaks_of_wasm(config) {
-            return Err(FormError::Foreign(platform));
+        if runs && !has_module && is_native(&platform) && !mentions_wasm(config) {
+            return Err(FormatError::NativePlatform(platform));
         }
         Ok(Self { layers })
     }
@@ -91,9 +92,9 @@ impl<'a> Form<'a> {
 /// # Errors
 /// When the index is empty. One that has images for machines only gives one of those, which may
 /// hold WebAssembly.
-pub(crate) fn choose(index: &ImageIndex) -> Result<&Descriptor, FormError> {
+pub(crate) fn select_manifest(index: &ImageIndex) -> Result<&Descriptor, FormatError> {
     let offered = index.manifests.iter().filter(|entry| !is_attestation(entry));
-    offered.min_by_key(|entry| rank(entry.platform.as_ref())).ok_or(FormError::EmptyIndex)
+    offered.min_by_key(|entry| rank(entry.platform.as_ref())).ok_or(FormatError::EmptyIndex)
 }
 
 /// Less is better; among equals the first counts.
@@ -104,14 +105,14 @@ fn rank(platform: Option<&Platform>) -> u32 {
         (true, true) => 0,
         (true, false) | (false, true) => 1,
         // The machine's own: what mixed images are built and tested for.
-        (false, false) if platform.os == "linux" && platform.architecture == machine() => 3,
+        (false, false) if platform.os == "linux" && platform.architecture == host_architecture() => 3,
         (false, false) if platform.os == "linux" => 4,
         (false, false) => 5,
     }
 }
 
 /// The architecture of this machine in Go's words.
-fn machine() -> &'static str {
+fn host_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -125,23 +126,23 @@ fn is_attestation(entry: &Descriptor) -> bool {
         || entry.platform.as_ref().is_some_and(|platform| platform.os == "unknown")
 }
 
-fn is_foreign(platform: &Platform) -> bool {
+fn is_native(platform: &Platform) -> bool {
     let names_other = |name: &str, ours: &str| !name.is_empty() && !name.starts_with(ours);
     names_other(&platform.os, "wasi") && names_other(&platform.architecture, "wasm")
 }
 
 /// An entry point, a build step or a label: any of them names the `.wasm` file.
-fn speaks_of_wasm(config: &[u8]) -> bool {
+fn mentions_wasm(config: &[u8]) -> bool {
     config.windows(4).any(|word| word.eq_ignore_ascii_case(b"wasm"))
 }
 
-fn kind(media_type: &str) -> Option<Layer> {
+fn layer_kind(media_type: &str) -> Option<LayerKind> {
     let media_type = media_type.split(';').next().unwrap_or_default().trim();
     if media_type == crate::oci::media::WASM || media_type.ends_with("+wasm") {
-        return Some(Layer::Module);
+        return Some(LayerKind::Module);
     }
     let archive = ["application/vnd.oci.image.layer.", "application/vnd.docker.image.rootfs."];
-    archive.iter().any(|start| media_type.starts_with(start)).then_some(Layer::Files)
+    archive.iter().any(|start| media_type.starts_with(start)).then_some(LayerKind::Files)
 }
 
 #[cfg(test)]
@@ -173,13 +174,13 @@ mod tests {
     fn every_form_in_the_wild_is_known() {
         let linux = br#"{"os":"linux","architecture":"amd64"}"#;
         for (layer, kind) in [
-            ("application/wasm", Layer::Module),
-            ("application/vnd.bytecodealliance.wasm.component.layer.v0+wasm", Layer::Module),
-            ("application/vnd.wasm.content.layer.v1+wasm", Layer::Module),
-            ("application/vnd.module.wasm.content.layer.v1+wasm", Layer::Module),
+            ("application/wasm", LayerKind::Module),
+            ("application/vnd.bytecodealliance.wasm.component.layer.v0+wasm", LayerKind::Module),
+            ("application/vnd.wasm.content.layer.v1+wasm", LayerKind::Module),
+            ("application/vnd.module.wasm.content.layer.v1+wasm", LayerKind::Module),
         ] {
             let manifest = manifest(&["text/plain", layer]);
-            let form = Form::of(&manifest, linux, Purpose::Run).unwrap();
+            let form = ImageFormat::of(&manifest, linux, Purpose::Run).unwrap();
             assert_eq!(form.layers, [(1, &manifest.layers[1], kind)], "{layer}");
         }
         for layer in [
@@ -197,13 +198,13 @@ mod tests {
                 (br#"{"os":"linux","architecture":"amd64","config":{"Cmd":["sh"]}}"#, false),
                 (b"{}", true),
             ] {
-                assert!(Form::of(&manifest, config, Purpose::Files).is_ok());
-                let form = Form::of(&manifest, config, Purpose::Run);
+                assert!(ImageFormat::of(&manifest, config, Purpose::Files).is_ok());
+                let form = ImageFormat::of(&manifest, config, Purpose::Run);
                 assert_eq!(form.is_ok(), taken, "{layer} {}", String::from_utf8_lossy(config));
             }
         }
         let chart = manifest(&["application/vnd.cncf.helm.chart.content.v1.tar+gzip"]);
-        let refused = Form::of(&chart, b"{}", Purpose::Files);
+        let refused = ImageFormat::of(&chart, b"{}", Purpose::Files);
         assert!(refused.unwrap_err().to_string().contains("helm"));
     }
 
@@ -220,12 +221,12 @@ mod tests {
         };
         for (platforms, chosen) in [
             (&[("linux", "amd64"), ("wasi", "wasm")][..], "1"),
-            (&[("unknown", "unknown"), ("linux", "s390x"), ("linux", machine())], "2"),
+            (&[("unknown", "unknown"), ("linux", "s390x"), ("linux", host_architecture())], "2"),
             (&[("linux", "amd64"), ("wasip1", "wasm"), ("wasip2", "wasm")], "1"),
             (&[("windows", "amd64"), ("linux", "wasm32")], "1"),
         ] {
-            assert_eq!(choose(&index(platforms)).unwrap().media_type, chosen, "{platforms:?}");
+            assert_eq!(select_manifest(&index(platforms)).unwrap().media_type, chosen, "{platforms:?}");
         }
-        assert_eq!(choose(&index(&[("unknown", "unknown")])), Err(FormError::EmptyIndex));
+        assert_eq!(select_manifest(&index(&[("unknown", "unknown")])), Err(FormatError::EmptyIndex));
     }
 }

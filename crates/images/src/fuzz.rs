@@ -8,21 +8,21 @@ use std::{fs, path::Path};
 use coracle_corpus::Random;
 use http::header::{HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 
-use crate::form::{self, Form, Purpose};
+use crate::form::{self, ImageFormat, Purpose};
 use crate::oci::{Document, ImageConfig};
 use crate::registry::auth::Challenge;
 use crate::unpack::{Limits, Unpacker};
 
 /// Bytes that mean something somewhere.
-const SIGNS: &[u8] = b"\0\x0127./-\\\"{}[],:=\x1f\x8b\xff";
+const SPECIAL_BYTES: &[u8] = b"\0\x0127./-\\\"{}[],:=\x1f\x8b\xff";
 
-fn change(data: &mut Vec<u8>, other: &[u8], random: &mut Random) {
+fn mutate(data: &mut Vec<u8>, other: &[u8], random: &mut Random) {
     for _ in 0..=random.next(4) {
         let at = random.next(data.len());
         match random.next(6) {
             0 => data.truncate(at),
-            1 => data.insert(at, SIGNS[random.next(SIGNS.len())]),
-            2 if !data.is_empty() => data[at] = SIGNS[random.next(SIGNS.len())],
+            1 => data.insert(at, SPECIAL_BYTES[random.next(SPECIAL_BYTES.len())]),
+            2 if !data.is_empty() => data[at] = SPECIAL_BYTES[random.next(SPECIAL_BYTES.len())],
             3 if !data.is_empty() => data[at] ^= 1 << random.next(8),
             // Tar files consist of blocks: one of another in the place of one of these.
             4 => {
@@ -32,14 +32,14 @@ fn change(data: &mut Vec<u8>, other: &[u8], random: &mut Random) {
                 let end = (to + block.len()).min(data.len());
                 data.splice(to.min(end)..end, block.iter().copied());
             }
-            _ => mend(data),
+            _ => fix_checksums(data),
         }
     }
-    mend(data);
+    fix_checksums(data);
 }
 
 /// Makes the checksums of tar headers right again, or every change would end there.
-fn mend(data: &mut [u8]) {
+fn fix_checksums(data: &mut [u8]) {
     for header in data.chunks_exact_mut(512).filter(|block| block[257..262] == *b"ustar") {
         header[148..156].fill(b' ');
         let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
@@ -49,7 +49,7 @@ fn mend(data: &mut [u8]) {
 
 fn run(name: &str, fuzz: fn(&[u8])) {
     let change = |data: &mut Vec<u8>, corpus: &[Vec<u8>], random: &mut Random| {
-        change(data, &corpus[random.next(corpus.len())], random);
+        mutate(data, &corpus[random.next(corpus.len())], random);
     };
     coracle_corpus::run(&format!("crates/images/fuzz/corpus/{name}"), 8, change, fuzz);
 }
@@ -66,9 +66,9 @@ fn manifest() {
             Ok(Document::Image(manifest)) => {
                 let text = serde_json::to_vec(&manifest).unwrap();
                 assert!(matches!(Document::parse(&text), Ok(Document::Image(again)) if again == manifest));
-                let _ = Form::of(&manifest, data, Purpose::Run);
+                let _ = ImageFormat::of(&manifest, data, Purpose::Run);
             }
-            Ok(Document::Index(index)) => drop(form::choose(&index).is_ok()),
+            Ok(Document::Index(index)) => drop(form::select_manifest(&index).is_ok()),
             Err(_) => {}
         }
     });
@@ -84,7 +84,10 @@ fn layer() {
         let mut unpacker = Unpacker::new(dir.path().join("scratch"), limits).unwrap();
         let root = dir.path().join("root");
         // The file system may still refuse a name, as one that is too long.
-        if unpacker.layer(data).is_ok() && unpacker.layer(data).is_ok() && unpacker.write(&root).is_ok() {
+        if unpacker.apply_layer(data).is_ok()
+            && unpacker.apply_layer(data).is_ok()
+            && unpacker.write(&root).is_ok()
+        {
             stays_within(&root.canonicalize().unwrap(), &root);
         }
         drop(unpacker);
@@ -112,6 +115,6 @@ fn challenge() {
         let Ok(value) = HeaderValue::from_bytes(data) else { return };
         let mut headers = HeaderMap::new();
         headers.insert(WWW_AUTHENTICATE, value);
-        let _ = Challenge::of(&headers);
+        let _ = Challenge::from_headers(&headers);
     });
 }

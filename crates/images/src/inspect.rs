@@ -104,7 +104,7 @@ impl ModuleReport {
             }
         }
         (facts.languages, facts.tools) = (languages.into_iter().collect(), tools.into_iter().collect());
-        facts.wasi = wasi(facts.imports.iter().chain(&facts.exports));
+        facts.wasi = wasi_version(facts.imports.iter().chain(&facts.exports));
         Ok(facts)
     }
 }
@@ -126,7 +126,7 @@ fn read_producers(
 }
 
 /// The newest version among names such as `wasi:cli/run@0.2.3`, or preview 1.
-fn wasi<'a>(names: impl Iterator<Item = &'a String>) -> String {
+fn wasi_version<'a>(names: impl Iterator<Item = &'a String>) -> String {
     let mut found = None;
     for name in names {
         let version = if name.starts_with("wasi:") {

@@ -59,7 +59,7 @@ pub use archive::{ArchiveError, save};
 pub use code_cache::{CODE_BYTES_MAX, CodeCache, Target};
 pub use digest::{Digest, Hasher, InvalidDigest};
 pub use disk::DiskError;
-pub use form::{FormError, Purpose};
+pub use form::{FormatError, Purpose};
 pub use index::OpenError;
 pub use inspect::{ModuleInfo, ModuleReport};
 pub use oci::{

@@ -162,25 +162,25 @@ impl Document {
         }
         // Others may believe the media type, or look at the fields: both must say the same
         // (CVE-2021-41190).
-        let called_index =
+        let declares_index =
             outline.media_type.as_deref().map(|name| matches!(name, media::INDEX | media::DOCKER_LIST));
         let is_index = outline.manifests.is_some();
         let is_image = outline.config.is_some() || outline.layers.is_some();
-        if is_index && is_image || called_index.is_some_and(|called| called != is_index) {
+        if is_index && is_image || declares_index.is_some_and(|declared| declared != is_index) {
             return Err(ManifestError::Ambiguous);
         }
         if is_index {
             let index: ImageIndex = serde_json::from_slice(body).map_err(malformed)?;
-            within("manifests", index.manifests.len(), MANIFESTS_MAX)?;
+            check_count("manifests", index.manifests.len(), MANIFESTS_MAX)?;
             return Ok(Self::Index(index));
         }
         let manifest: Manifest = serde_json::from_slice(body).map_err(malformed)?;
-        within("layers", manifest.layers.len(), LAYERS_MAX)?;
+        check_count("layers", manifest.layers.len(), LAYERS_MAX)?;
         Ok(Self::Image(manifest))
     }
 }
 
-fn within(what: &'static str, count: usize, max: usize) -> Result<(), ManifestError> {
+fn check_count(what: &'static str, count: usize, max: usize) -> Result<(), ManifestError> {
     if count > max { Err(ManifestError::TooMany { what, count, max }) } else { Ok(()) }
 }
 

@@ -5,16 +5,16 @@ use crate::store::{Image, Module};
 /// Where programs are looked for when the environment does not say.
 pub const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Modules that are named when none fits.
-const NAMED_MAX: usize = 10;
+const LISTED_MAX: usize = 10;
 
 /// No module of the image is meant.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{command:?} is no program of the image; WebAssembly in it: {has}")]
+#[error("{command:?} is no program of the image; WebAssembly in it: {available}")]
 pub struct NoProgram {
     /// What was to be started.
     pub command: String,
     /// What could be.
-    pub has: String,
+    pub available: String,
 }
 
 impl Image {
@@ -25,9 +25,9 @@ impl Image {
     ///
     /// # Errors
     /// When it is none of several.
-    pub fn program(&self, command: &str, search: &str, working_dir: &str) -> Result<&Module, NoProgram> {
+    pub fn program(&self, command: &str, search_path: &str, working_dir: &str) -> Result<&Module, NoProgram> {
         let name = command.split('#').next().unwrap_or_default();
-        if let Some(module) = self.named(name, search, working_dir) {
+        if let Some(module) = self.find_module(name, search_path, working_dir) {
             return Ok(module);
         }
         match self.modules.as_slice() {
@@ -38,25 +38,25 @@ impl Image {
             }
             modules => {
                 let names: Vec<&str> =
-                    modules.iter().take(NAMED_MAX).map(|module| module.path.as_str()).collect();
-                let has = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-                Err(NoProgram { command: command.to_owned(), has })
+                    modules.iter().take(LISTED_MAX).map(|module| module.path.as_str()).collect();
+                let available = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+                Err(NoProgram { command: command.to_owned(), available })
             }
         }
     }
 
     /// As [`Image::program`], but only a module of that name.
-    pub fn named(&self, name: &str, search: &str, working_dir: &str) -> Option<&Module> {
+    pub fn find_module(&self, name: &str, search_path: &str, working_dir: &str) -> Option<&Module> {
         if name.is_empty() {
             return None;
         }
         let directories: Vec<&str> = match (name.starts_with('/'), name.contains('/')) {
             (true, _) => vec![""],
             (false, true) => vec![working_dir, ""],
-            (false, false) => [working_dir, ""].into_iter().chain(search.split(':')).collect(),
+            (false, false) => [working_dir, ""].into_iter().chain(search_path.split(':')).collect(),
         };
         directories.into_iter().find_map(|directory| {
-            let path = normal(&format!("{directory}/{name}"));
+            let path = normalize(&format!("{directory}/{name}"));
             self.modules.iter().find(|module| {
                 // A layer's title has no slash before it.
                 let own = module.path.trim_start_matches('/');
@@ -67,7 +67,7 @@ impl Image {
 }
 
 /// A path without its first slash, and without `.` and `..`.
-fn normal(path: &str) -> String {
+fn normalize(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/').filter(|part| !part.is_empty() && *part != ".") {
         if part == ".." {

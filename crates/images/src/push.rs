@@ -92,16 +92,16 @@ impl ModuleArtifact {
     /// Always the same for the same bytes.
     #[must_use]
     pub fn of(module: Bytes) -> Self {
-        let facts = ModuleReport::of(&module).unwrap_or_default();
+        let report = ModuleReport::of(&module).unwrap_or_default();
         let digest = Digest::of(&module);
-        let is_component = facts.kind == "component";
+        let is_component = report.kind == "component";
         let mut config = json!({
             "architecture": "wasm",
             "os": if is_component { "wasip2" } else { "wasip1" },
             "layerDigests": [digest],
         });
         if is_component {
-            config["component"] = json!({ "imports": facts.imports, "exports": facts.exports });
+            config["component"] = json!({ "imports": report.imports, "exports": report.exports });
         }
         let config = Bytes::from(config.to_string());
         let describe = |media_type: &str, bytes: &Bytes| Descriptor {
@@ -141,7 +141,7 @@ impl Puller {
         progress: &Progress,
     ) -> Result<Digest, PushError> {
         let image = self.store().resolve(source).ok_or_else(|| PushError::NoImage(source.to_owned()))?;
-        self.send(OciImage::of(self.store(), &image.id)?, target, credentials, progress).await
+        self.push_image(OciImage::of(self.store(), &image.id)?, target, credentials, progress).await
     }
 
     /// Pushes a module that is in no store.
@@ -155,10 +155,10 @@ impl Puller {
         credentials: &Credentials,
         progress: &Progress,
     ) -> Result<Digest, PushError> {
-        self.send(OciImage::of_module(module), target, credentials, progress).await
+        self.push_image(OciImage::of_module(module), target, credentials, progress).await
     }
 
-    async fn send(
+    async fn push_image(
         &self,
         parts: OciImage,
         target: &str,
@@ -172,7 +172,7 @@ impl Puller {
         // Only one server takes what is pushed: the first that may.
         let mut sessions = self.inner().sessions(&name, credentials, Capability::Push)?;
         let session = sessions.swap_remove(0);
-        progress.expect(parts.blobs.iter().map(|(_, payload)| payload.len()).sum());
+        progress.add_total(parts.blobs.iter().map(|(_, payload)| payload.len()).sum());
         for (digest, payload) in &parts.blobs {
             if !session.has_blob(digest).await.map_err(PullError::from)? {
                 session.upload(digest, payload).await.map_err(PullError::from)?;

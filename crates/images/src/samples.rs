@@ -12,7 +12,7 @@ pub const REPOSITORY: &str = "coracle.local/samples";
 const BUSYBOX: [&str; 3] = ["busybox:latest", "busybox:stable", "busybox:1.28"];
 
 /// The digests of all modules, so that no start has to compute them; a test does.
-const RECORD: &str = include_str!("../../../wasm-samples/prebuilt/SOURCES");
+const SOURCES: &str = include_str!("../../../wasm-samples/prebuilt/SOURCES");
 /// The tools that `toolbox` leaves to others: a module of their own, by the path at which it finds them.
 const COREUTILS: (&str, &str) = ("coreutils", "/usr/bin/coreutils");
 
@@ -62,12 +62,12 @@ impl Sample {
             digest: digest(self.name).unwrap_or_else(|| Digest::of(self.module)),
             module: self.module,
             cmd: &[],
-            beside: None,
+            companion: None,
         };
         match self.name {
             // Without a command the tools are a shell, as in busybox's image.
             "toolbox" => {
-                Builtin { cmd: &["sh"], beside: digest(COREUTILS.0).map(|id| (COREUTILS.1, id)), ..alone }
+                Builtin { cmd: &["sh"], companion: digest(COREUTILS.0).map(|id| (COREUTILS.1, id)), ..alone }
             }
             _ => alone,
         }
@@ -76,7 +76,7 @@ impl Sample {
 
 /// The digest of a sample's module, as it was recorded when that was built.
 fn digest(name: &str) -> Option<Digest> {
-    let mut lines = RECORD.lines().map(|line| line.split(' '));
+    let mut lines = SOURCES.lines().map(|line| line.split(' '));
     lines
         .find_map(|mut words| (words.next() == Some(name)).then(|| words.nth(1))?)
         .and_then(|digest| format!("sha256:{digest}").parse().ok())

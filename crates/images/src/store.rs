@@ -49,14 +49,14 @@ pub struct Builtin {
     /// What containers without a command do.
     pub cmd: &'static [&'static str],
     /// Another built-in module, by the path at which this one's image has it.
-    pub beside: Option<(&'static str, Digest)>,
+    pub companion: Option<(&'static str, Digest)>,
 }
 
 impl Builtin {
     /// An image of this module alone.
     #[must_use]
     pub fn new(module: &'static [u8]) -> Self {
-        Self { digest: Digest::of(module), module, cmd: &[], beside: None }
+        Self { digest: Digest::of(module), module, cmd: &[], companion: None }
     }
 }
 
@@ -296,19 +296,19 @@ impl Store {
     }
 
     /// The images whose digest is `wanted`, by id.
-    fn select(&self, loaded: &Images, wanted: impl Fn(&Digest) -> bool) -> Vec<ImageInfo> {
+    fn select(&self, loaded: &Images, predicate: impl Fn(&Digest) -> bool) -> Vec<ImageInfo> {
         let mut images: HashMap<Digest, ImageInfo> = HashMap::new();
         let builtins = self.inner.builtins.read();
-        for (name, entry) in loaded.iter().filter(|(_, entry)| wanted(&entry.digest)) {
+        for (name, entry) in loaded.iter().filter(|(_, entry)| predicate(&entry.digest)) {
             let image = image(&mut images, entry.digest, entry.size);
             image.has_manifest |= entry.has_record;
-            image.named(name);
+            image.add_name(name);
         }
-        for (name, builtin) in builtins.iter().filter(|(_, builtin)| wanted(&builtin.digest)) {
+        for (name, builtin) in builtins.iter().filter(|(_, builtin)| predicate(&builtin.digest)) {
             let image = image(&mut images, builtin.digest, builtin.module.len() as u64);
             image.builtin = true;
             if !loaded.contains_key(name) {
-                image.named(name);
+                image.add_name(name);
             }
         }
         let mut list: Vec<ImageInfo> = images.into_values().collect();
@@ -468,7 +468,7 @@ impl Inner {
 }
 
 impl ImageInfo {
-    fn named(&mut self, name: &Reference) {
+    fn add_name(&mut self, name: &Reference) {
         if name.digest().is_some() {
             self.repo_digests.push(name.to_string());
             return;

@@ -9,7 +9,7 @@ use coracle_client::api_message;
 pub(crate) enum ApiError {
     /// The API server said no, or is not there.
     #[error("{}", api_message(.0))]
-    Refused(#[from] kube::Error),
+    Request(#[from] kube::Error),
     /// It did not answer in time.
     #[error("no answer within {limit_s} s")]
     Timeout { limit_s: u64 },
@@ -19,19 +19,19 @@ impl ApiError {
     /// The HTTP status of an answer; `None` where there was none.
     pub(crate) fn code(&self) -> Option<u16> {
         match self {
-            Self::Refused(kube::Error::Api(status)) => Some(status.code),
+            Self::Request(kube::Error::Api(status)) => Some(status.code),
             _ => None,
         }
     }
 }
 
 /// Waits for an answer, but no longer than `limit`.
-pub(crate) async fn within<T>(
-    limit: Duration,
-    answer: impl Future<Output = Result<T, kube::Error>>,
+pub(crate) async fn with_timeout<T>(
+    timeout: Duration,
+    response: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, ApiError> {
-    match tokio::time::timeout(limit, answer).await {
-        Ok(answer) => Ok(answer?),
-        Err(_) => Err(ApiError::Timeout { limit_s: limit.as_secs() }),
+    match tokio::time::timeout(timeout, response).await {
+        Ok(response) => Ok(response?),
+        Err(_) => Err(ApiError::Timeout { limit_s: timeout.as_secs() }),
     }
 }

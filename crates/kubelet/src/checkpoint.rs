@@ -37,7 +37,7 @@ pub(crate) fn save_environment(
     environment: &[(String, String)],
 ) {
     // A container that restarts again and again must not wear the disk.
-    let is_new = || self::environment(config, uid, container).is_none_or(|kept| kept != environment);
+    let is_new = || self::environment(config, uid, container).is_none_or(|saved| saved != environment);
     if config.has_machine() && is_inside(uid) && is_inside(container) && is_new() {
         disk::save_json(&config.pod_dir(uid).join(environment_file(container)), &environment);
     }
@@ -76,9 +76,9 @@ mod tests {
         for uid in ["a", "../b"] {
             save_pod(&config, uid, r#"{"kind": "Pod", "metadata": {"name": "web"}}"#);
         }
-        let kept = pods(&config);
-        assert_eq!(kept.len(), 1);
-        assert_eq!(kept[0].metadata.name.as_deref(), Some("web"));
+        let saved = pods(&config);
+        assert_eq!(saved.len(), 1);
+        assert_eq!(saved[0].metadata.name.as_deref(), Some("web"));
         let given = vec![("A".to_owned(), "b".to_owned())];
         save_environment(&config, "a", "web", &given);
         assert_eq!(environment(&config, "a", "web"), Some(given));

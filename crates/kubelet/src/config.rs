@@ -130,17 +130,17 @@ impl FromStr for Reserved {
     fn from_str(text: &str) -> Result<Self, InvalidReservation> {
         let mut reserved = Self::default();
         for part in text.split(',').filter(|part| !part.is_empty()) {
-            let wrong = || InvalidReservation(part.to_owned());
-            let (name, amount) = part.split_once('=').ok_or_else(wrong)?;
-            let amount: Quantity = amount.parse().map_err(|_| wrong())?;
+            let invalid = || InvalidReservation(part.to_owned());
+            let (name, amount) = part.split_once('=').ok_or_else(invalid)?;
+            let amount: Quantity = amount.parse().map_err(|_| invalid())?;
             let slot = match name {
                 "cpu" => &mut reserved.cpu_milli,
                 "memory" => &mut reserved.memory_bytes,
                 "ephemeral-storage" => &mut reserved.disk_bytes,
-                _ => return Err(wrong()),
+                _ => return Err(invalid()),
             };
             let number = if name == "cpu" { amount.milli() } else { amount.units() };
-            *slot = u64::try_from(number).map_err(|_| wrong())?;
+            *slot = u64::try_from(number).map_err(|_| invalid())?;
         }
         Ok(reserved)
     }
@@ -189,7 +189,7 @@ impl Default for Config {
 }
 
 /// Of [`FakeNode::give_way`]. In a busy thread, tokio runs 61 other tasks for each.
-const YIELDS_PER_TURN: usize = 8;
+const THROTTLE_YIELDS: usize = 8;
 
 /// What a kubelet is told about its fake node.
 #[derive(Clone)]
@@ -200,16 +200,16 @@ pub struct FakeNode {
     /// Its Lease is renewed whole periods after this.
     pub(crate) heartbeat_origin: tokio::time::Instant,
     /// For [`FakeNode::give_way`]; all fake nodes share it.
-    pub(crate) turns: Arc<tokio::sync::Semaphore>,
+    pub(crate) throttle_permits: Arc<tokio::sync::Semaphore>,
 }
 
 impl FakeNode {
     /// Lets other tasks go first. Real kubelets have machines of their own; thousands of these would take half of the
     /// processors from the control plane that they are to test. A turn lasts until its thread has nothing else to do, or
     /// has done a few hundred things: so nobody waits in an idle process, and nobody starves in a busy one.
-    pub(crate) async fn give_way(&self) {
-        let _turn = self.turns.acquire().await;
-        for _ in 0..YIELDS_PER_TURN {
+    pub(crate) async fn throttle(&self) {
+        let _permit = self.throttle_permits.acquire().await;
+        for _ in 0..THROTTLE_YIELDS {
             tokio::task::yield_now().await;
         }
     }
@@ -232,7 +232,7 @@ impl Config {
     }
 
     /// What `/configz` tells, in the words of `kubelet.config.k8s.io/v1beta1`.
-    pub(crate) fn published(&self) -> Value {
+    pub(crate) fn configz(&self) -> Value {
         let Settings { image_gc, log_rotation, static_pods, eviction, .. } = &self.settings;
         let hard = eviction.thresholds.iter().filter(|threshold| threshold.grace_s == 0);
         let hard = hard.map(|one| (one.signal.name().to_owned(), Value::from(one.least.to_string())));
@@ -290,8 +290,8 @@ mod tests {
         let one: Reserved = "cpu=100m,memory=1Mi".parse().unwrap();
         let other: Reserved = "memory=1Mi,ephemeral-storage=5".parse().unwrap();
         assert_eq!(one + other, Reserved { cpu_milli: 100, memory_bytes: 2 << 20, disk_bytes: 5 });
-        for wrong in ["cpu", "gpu=1", "memory=lots", "memory=-1"] {
-            assert!(wrong.parse::<Reserved>().is_err(), "{wrong}");
+        for invalid in ["cpu", "gpu=1", "memory=lots", "memory=-1"] {
+            assert!(invalid.parse::<Reserved>().is_err(), "{invalid}");
         }
     }
 }

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::config::Config;
-use crate::identity::{PodId, full_hostname, hostname, kernel_hostname};
+use crate::identity::{PodId, fqdn, hostname, kernel_hostname};
 use crate::resolver::dns_config;
 use crate::{hosts_file, security};
 
@@ -27,7 +27,7 @@ const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 pub(crate) const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
 const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
 const CONTAINER_PORTS: &str = "io.kubernetes.container.ports";
-const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
+const TERMINATION_GRACE_PERIOD: &str = "io.kubernetes.pod.terminationGracePeriod";
 
 /// Microseconds over which processor time is counted.
 const CPU_PERIOD_US: i64 = 100_000;
@@ -65,7 +65,7 @@ pub(crate) fn sandbox_config(
         annotations.insert(HOST_ALIASES.to_owned(), hosts_file::aliases(spec));
     }
     annotations.remove(HOSTNAMES);
-    if let Some(full) = full_hostname(config, id, pod) {
+    if let Some(full) = fqdn(config, id, pod) {
         annotations.insert(HOSTNAMES.to_owned(), format!("{full} {}", hostname(pod)));
     }
     let sysctls = spec.security_context.as_ref().and_then(|security| security.sysctls.as_ref());
@@ -110,7 +110,7 @@ pub(crate) struct ContainerInput {
     /// Those of its volumes.
     pub(crate) mounts: Vec<cri::Mount>,
     /// Those of files that the kubelet has made for it, and never replaces by others.
-    pub(crate) own_files: Vec<cri::Mount>,
+    pub(crate) managed_files: Vec<cri::Mount>,
 }
 
 /// What a container is made from.
@@ -127,7 +127,7 @@ pub(crate) fn container_config(
         (RESTART_COUNT.to_owned(), input.attempt.to_string()),
     ]);
     if let Some(seconds) = spec.termination_grace_period_seconds {
-        annotations.insert(GRACE.to_owned(), seconds.to_string());
+        annotations.insert(TERMINATION_GRACE_PERIOD.to_owned(), seconds.to_string());
     }
     if let Some(ports) = container.ports.as_ref().filter(|ports| !ports.is_empty())
         && let Ok(json) = serde_json::to_string(ports)
@@ -136,7 +136,7 @@ pub(crate) fn container_config(
     }
     annotations.extend(crate::storage::annotations(spec, container, &input.environment));
     annotations.extend(security::annotations(spec, container));
-    annotations.extend(lasting_files(&input.own_files));
+    annotations.extend(lasting_files(&input.managed_files));
     let envs = input.environment.into_iter().map(|(key, value)| cri::KeyValue { key, value });
     let image = container.image.clone().unwrap_or_default();
     cri::ContainerConfig {
@@ -150,7 +150,7 @@ pub(crate) fn container_config(
         args: input.args,
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: envs.collect(),
-        mounts: input.mounts.into_iter().chain(input.own_files).collect(),
+        mounts: input.mounts.into_iter().chain(input.managed_files).collect(),
         labels,
         annotations,
         log_path: log_path(&container.name, input.attempt),
@@ -186,7 +186,7 @@ pub(crate) fn sandbox(status: &cri::PodSandboxStatus, clock: &Clock) -> Sandbox 
         id: status.id.clone(),
         attempt: status.metadata.as_ref().map_or(0, |m| m.attempt),
         ready: status.state() == cri::PodSandboxState::SandboxReady,
-        created_at: nanos(status.created_at, clock).unwrap_or(Timestamp::UNIX_EPOCH),
+        created_at: from_nanos(status.created_at, clock).unwrap_or(Timestamp::UNIX_EPOCH),
         ips: main.into_iter().chain(more.iter().map(|ip| ip.ip.clone())).collect(),
     }
 }
@@ -211,9 +211,9 @@ pub(crate) fn record(status: &cri::ContainerStatus, sandbox_id: &str, clock: &Cl
             .or_else(|| metadata.map(|m| m.attempt))
             .unwrap_or(0),
         state: phase(status.state()),
-        created_at: nanos(status.created_at, clock).unwrap_or(Timestamp::UNIX_EPOCH),
-        started_at: nanos(status.started_at, clock),
-        finished_at: nanos(status.finished_at, clock),
+        created_at: from_nanos(status.created_at, clock).unwrap_or(Timestamp::UNIX_EPOCH),
+        started_at: from_nanos(status.started_at, clock),
+        finished_at: from_nanos(status.finished_at, clock),
         exit_code: status.exit_code,
         reason: status.reason.clone(),
         message: status.message.clone(),
@@ -246,7 +246,7 @@ fn pod_labels(id: &PodId) -> [(String, String); 3] {
 }
 
 /// The cluster's time for the machine's in nanoseconds since 1970; 0 means that it has not come.
-fn nanos(value: i64, clock: &Clock) -> Option<Timestamp> {
+fn from_nanos(value: i64, clock: &Clock) -> Option<Timestamp> {
     (value > 0).then(|| Timestamp::from_nanosecond(i128::from(value)).ok()).flatten().map(|at| clock.at(at))
 }
 
@@ -302,18 +302,18 @@ fn pod_limits(spec: &PodSpec) -> HashMap<String, String> {
 /// What a container may use. Where it says nothing, it may use what its pod may as a whole.
 pub(crate) fn resources(spec: &PodSpec, container: &Container) -> cri::LinuxContainerResources {
     let resources = container.resources.as_ref();
-    let of_pod = |name: &str| spec.resources.as_ref()?.limits.as_ref()?.get(name);
-    let limit = |name: &str| resources.and_then(|r| r.limits.as_ref()?.get(name)).or_else(|| of_pod(name));
+    let pod_limit = |name: &str| spec.resources.as_ref()?.limits.as_ref()?.get(name);
+    let limit = |name: &str| resources.and_then(|r| r.limits.as_ref()?.get(name)).or_else(|| pod_limit(name));
     let request = |name: &str| resources.and_then(|r| r.requests.as_ref()?.get(name));
-    let whole = |value: i128| i64::try_from(value).unwrap_or(i64::MAX);
-    let cpu_limit = limit("cpu").and_then(quantity::milli).map(whole);
-    let cpu_request = request("cpu").or(limit("cpu")).and_then(quantity::milli).map(whole);
+    let saturate = |value: i128| i64::try_from(value).unwrap_or(i64::MAX);
+    let cpu_limit = limit("cpu").and_then(quantity::milli).map(saturate);
+    let cpu_request = request("cpu").or(limit("cpu")).and_then(quantity::milli).map(saturate);
     cri::LinuxContainerResources {
         cpu_period: if cpu_limit.is_some() { CPU_PERIOD_US } else { 0 },
         cpu_quota: cpu_limit.map_or(0, |milli| milli.saturating_mul(CPU_PERIOD_US / 1000)),
         // 1024 shares are one core; 2 is the least there is.
         cpu_shares: cpu_request.map_or(2, |milli| (milli.saturating_mul(1024) / 1000).max(2)),
-        memory_limit_in_bytes: limit("memory").and_then(quantity::units).map_or(0, whole),
+        memory_limit_in_bytes: limit("memory").and_then(quantity::units).map_or(0, saturate),
         ..Default::default()
     }
 }
@@ -355,7 +355,7 @@ mod tests {
             command: Vec::new(),
             args: Vec::new(),
             mounts: Vec::new(),
-            own_files: vec![cri::Mount { container_path: "/etc/hosts".into(), ..Default::default() }],
+            managed_files: vec![cri::Mount { container_path: "/etc/hosts".into(), ..Default::default() }],
         };
         let config = container_config(&id, spec, &spec.containers[0], input);
         assert_eq!(config.annotations[CONTAINER_PORTS], r#"[{"containerPort":80}]"#);

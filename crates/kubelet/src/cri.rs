@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_cri::runtime::v1 as cri;
-use coracle_cri::{COMPILING, Channel, ENDS_SUFFICE, REQUESTS_FAILED, Services};
+use coracle_cri::{COMPILING, Channel, REQUESTS_FAILED, Services, TERMINATION_EVENTS_ONLY};
 use futures::FutureExt as _;
 use tokio::sync::Semaphore;
 use tonic::codegen::BoxStream;
@@ -19,25 +19,25 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
 /// Limit of calls that only look.
-const LOOK_LIMIT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit of calls that make, start or remove something. Compiling a large module is part
 /// of creating its container.
-const MAKE_LIMIT: Duration = Duration::from_secs(120);
+const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Limit of pulls.
-const PULL_LIMIT: Duration = Duration::from_secs(15 * 60);
+const PULL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// What stopping a container may take beyond its grace.
 const STOP_MARGIN: Duration = Duration::from_secs(10);
 /// Calls that make something, at the same time; more wait their turn.
-const MAKING_MAX: usize = 16;
+const CONCURRENT_CREATES_MAX: usize = 16;
 /// Pulls at the same time; more wait their turn.
-const PULLING_MAX: usize = 5;
+const CONCURRENT_PULLS_MAX: usize = 5;
 
 /// A call that did not do what it should.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum CallError {
     /// The runtime said no, or is not there.
     #[error("{message}")]
-    Refused { code: Code, message: String },
+    Rpc { code: Code, message: String },
     /// It did not answer in time.
     #[error("the container runtime did not answer {call} within {limit_s} s")]
     Timeout { call: &'static str, limit_s: u64 },
@@ -49,28 +49,28 @@ pub(crate) enum CallError {
 impl CallError {
     /// Whether time ran out.
     pub(crate) fn is_timeout(&self) -> bool {
-        matches!(self, Self::Timeout { .. } | Self::Refused { code: Code::DeadlineExceeded, .. })
+        matches!(self, Self::Timeout { .. } | Self::Rpc { code: Code::DeadlineExceeded, .. })
     }
 
     /// Whether the runtime does not have the call.
     pub(crate) fn is_unimplemented(&self) -> bool {
-        matches!(self, Self::Refused { code: Code::Unimplemented, .. })
+        matches!(self, Self::Rpc { code: Code::Unimplemented, .. })
     }
 
     /// Whether the runtime has to compile the container's program first, and is to be asked again.
     pub(crate) fn is_compiling(&self) -> bool {
-        matches!(self, Self::Refused { code: Code::Unavailable, message } if message.starts_with(COMPILING))
+        matches!(self, Self::Rpc { code: Code::Unavailable, message } if message.starts_with(COMPILING))
     }
 
     /// Whether the thing asked about does not exist.
     pub(crate) fn is_not_found(&self) -> bool {
-        matches!(self, Self::Refused { code: Code::NotFound, .. })
+        matches!(self, Self::Rpc { code: Code::NotFound, .. })
     }
 }
 
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {
-        Self::Refused { code: status.code(), message: status.message().to_owned() }
+        Self::Rpc { code: status.code(), message: status.message().to_owned() }
     }
 }
 
@@ -82,8 +82,8 @@ pub(crate) struct Runtime {
     runtime: Arc<coracle_cri::Runtime>,
     images: Arc<coracle_cri::Images>,
     network: Arc<NodeNetworkClient<Channel>>,
-    making: Arc<Semaphore>,
-    pulling: Arc<Semaphore>,
+    create_permits: Arc<Semaphore>,
+    pull_permits: Arc<Semaphore>,
     has_machine: bool,
 }
 
@@ -93,8 +93,8 @@ impl Runtime {
             runtime: services.runtime,
             images: services.images,
             network: Arc::new(NodeNetworkClient::new(services.network)),
-            making: Arc::new(Semaphore::new(MAKING_MAX)),
-            pulling: Arc::new(Semaphore::new(PULLING_MAX)),
+            create_permits: Arc::new(Semaphore::new(CONCURRENT_CREATES_MAX)),
+            pull_permits: Arc::new(Semaphore::new(CONCURRENT_PULLS_MAX)),
             has_machine,
         }
     }
@@ -111,20 +111,20 @@ impl Runtime {
 
     pub(crate) async fn version(&self) -> Result<cri::VersionResponse> {
         let request = cri::VersionRequest { version: "v1".to_owned() };
-        call("Version", LOOK_LIMIT, self.runtime.version(Request::new(request))).await
+        call("Version", QUERY_TIMEOUT, self.runtime.version(Request::new(request))).await
     }
 
     pub(crate) async fn status(&self) -> Result<cri::StatusResponse> {
         let request = cri::StatusRequest::default();
-        call("Status", LOOK_LIMIT, self.runtime.status(Request::new(request))).await
+        call("Status", QUERY_TIMEOUT, self.runtime.status(Request::new(request))).await
     }
 
     pub(crate) async fn set_pod_cidr(&self, pod_cidr: String) -> Result<()> {
         let network_config = Some(cri::NetworkConfig { pod_cidr });
         let request =
             cri::UpdateRuntimeConfigRequest { runtime_config: Some(cri::RuntimeConfig { network_config }) };
-        let answer = self.runtime.update_runtime_config(Request::new(request));
-        call("UpdateRuntimeConfig", LOOK_LIMIT, answer).await?;
+        let response = self.runtime.update_runtime_config(Request::new(request));
+        call("UpdateRuntimeConfig", QUERY_TIMEOUT, response).await?;
         Ok(())
     }
 
@@ -135,8 +135,8 @@ impl Runtime {
             ..Default::default()
         });
         let request = cri::ListPodSandboxRequest { filter };
-        let answer = self.runtime.list_pod_sandbox(Request::new(request));
-        let reply = call("ListPodSandbox", LOOK_LIMIT, answer).await?;
+        let response = self.runtime.list_pod_sandbox(Request::new(request));
+        let reply = call("ListPodSandbox", QUERY_TIMEOUT, response).await?;
         Ok(reply.items)
     }
 
@@ -147,23 +147,23 @@ impl Runtime {
             ..Default::default()
         });
         let request = cri::ListContainersRequest { filter };
-        let answer = self.runtime.list_containers(Request::new(request));
-        let reply = call("ListContainers", LOOK_LIMIT, answer).await?;
+        let response = self.runtime.list_containers(Request::new(request));
+        let reply = call("ListContainers", QUERY_TIMEOUT, response).await?;
         Ok(reply.containers)
     }
 
     pub(crate) async fn sandbox_status(&self, id: &str) -> Result<cri::PodSandboxStatus> {
         let request = cri::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), ..Default::default() };
-        let answer = self.runtime.pod_sandbox_status(Request::new(request));
-        let reply = call("PodSandboxStatus", LOOK_LIMIT, answer).await?;
+        let response = self.runtime.pod_sandbox_status(Request::new(request));
+        let reply = call("PodSandboxStatus", QUERY_TIMEOUT, response).await?;
         let call = "PodSandboxStatus";
         reply.status.ok_or(CallError::Incomplete { call, what: "a status" })
     }
 
     pub(crate) async fn container_status(&self, id: &str) -> Result<cri::ContainerStatus> {
         let request = cri::ContainerStatusRequest { container_id: id.to_owned(), ..Default::default() };
-        let answer = self.runtime.container_status(Request::new(request));
-        let reply = call("ContainerStatus", LOOK_LIMIT, answer).await?;
+        let response = self.runtime.container_status(Request::new(request));
+        let reply = call("ContainerStatus", QUERY_TIMEOUT, response).await?;
         let call = "ContainerStatus";
         reply.status.ok_or(CallError::Incomplete { call, what: "a status" })
     }
@@ -175,7 +175,8 @@ impl Runtime {
     ) -> Result<Option<serde_json::Map<String, serde_json::Value>>> {
         let request = cri::ContainerStatusRequest { container_id: id.to_owned(), verbose: true };
         let reply =
-            call("ContainerStatus", LOOK_LIMIT, self.runtime.container_status(Request::new(request))).await?;
+            call("ContainerStatus", QUERY_TIMEOUT, self.runtime.container_status(Request::new(request)))
+                .await?;
         Ok(reply.info.get(coracle_cri::MODULE_INFO).and_then(|text| serde_json::from_str(text).ok()))
     }
 
@@ -185,24 +186,24 @@ impl Runtime {
         runtime_handler: String,
     ) -> Result<String> {
         let request = cri::RunPodSandboxRequest { config: Some(config), runtime_handler };
-        let _turn = self.making.acquire().await;
-        let answer = self.runtime.run_pod_sandbox(Request::new(request));
-        let reply = call("RunPodSandbox", MAKE_LIMIT, answer).await?;
+        let _permit = self.create_permits.acquire().await;
+        let response = self.runtime.run_pod_sandbox(Request::new(request));
+        let reply = call("RunPodSandbox", LIFECYCLE_TIMEOUT, response).await?;
         Ok(reply.pod_sandbox_id)
     }
 
     /// Stops a sandbox; one that is gone counts as stopped.
     pub(crate) async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let request = cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
-        let answer = self.runtime.stop_pod_sandbox(Request::new(request));
-        gone_is_fine(call("StopPodSandbox", MAKE_LIMIT, answer).await)
+        let response = self.runtime.stop_pod_sandbox(Request::new(request));
+        ignore_not_found(call("StopPodSandbox", LIFECYCLE_TIMEOUT, response).await)
     }
 
     /// Removes a sandbox with its containers; one that is gone counts as removed.
     pub(crate) async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let request = cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
-        let answer = self.runtime.remove_pod_sandbox(Request::new(request));
-        gone_is_fine(call("RemovePodSandbox", MAKE_LIMIT, answer).await)
+        let response = self.runtime.remove_pod_sandbox(Request::new(request));
+        ignore_not_found(call("RemovePodSandbox", LIFECYCLE_TIMEOUT, response).await)
     }
 
     pub(crate) async fn create_container(
@@ -216,16 +217,17 @@ impl Runtime {
             config: Some(config),
             sandbox_config: Some(sandbox_config),
         };
-        let _turn = self.making.acquire().await;
-        let answer = self.runtime.create_container(Request::new(request));
-        let reply = call("CreateContainer", MAKE_LIMIT, answer).await?;
+        let _permit = self.create_permits.acquire().await;
+        let response = self.runtime.create_container(Request::new(request));
+        let reply = call("CreateContainer", LIFECYCLE_TIMEOUT, response).await?;
         Ok(reply.container_id)
     }
 
     pub(crate) async fn start_container(&self, id: &str) -> Result<()> {
         let request = cri::StartContainerRequest { container_id: id.to_owned() };
-        let _turn = self.making.acquire().await;
-        call("StartContainer", MAKE_LIMIT, self.runtime.start_container(Request::new(request))).await?;
+        let _permit = self.create_permits.acquire().await;
+        call("StartContainer", LIFECYCLE_TIMEOUT, self.runtime.start_container(Request::new(request)))
+            .await?;
         Ok(())
     }
 
@@ -236,52 +238,54 @@ impl Runtime {
             linux: Some(linux),
             ..Default::default()
         };
-        let answer = self.runtime.update_container_resources(Request::new(request));
-        call("UpdateContainerResources", LOOK_LIMIT, answer).await?;
+        let response = self.runtime.update_container_resources(Request::new(request));
+        call("UpdateContainerResources", QUERY_TIMEOUT, response).await?;
         Ok(())
     }
 
     /// Stops a container; one that is gone counts as stopped.
     pub(crate) async fn stop_container(&self, id: &str, grace_s: i64) -> Result<()> {
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout: grace_s };
-        let limit = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)) + STOP_MARGIN;
-        gone_is_fine(call("StopContainer", limit, self.runtime.stop_container(Request::new(request))).await)
+        let timeout = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)) + STOP_MARGIN;
+        ignore_not_found(
+            call("StopContainer", timeout, self.runtime.stop_container(Request::new(request))).await,
+        )
     }
 
     /// Has a container go on in a new log file, after the old one was renamed.
     pub(crate) async fn reopen_log(&self, id: &str) -> Result<()> {
         let request = cri::ReopenContainerLogRequest { container_id: id.to_owned() };
-        let answer = self.runtime.reopen_container_log(Request::new(request));
-        call("ReopenContainerLog", LOOK_LIMIT, answer).await?;
+        let response = self.runtime.reopen_container_log(Request::new(request));
+        call("ReopenContainerLog", QUERY_TIMEOUT, response).await?;
         Ok(())
     }
 
     /// Removes a container; one that is gone counts as removed.
     pub(crate) async fn remove_container(&self, id: &str) -> Result<()> {
         let request = cri::RemoveContainerRequest { container_id: id.to_owned() };
-        let answer = self.runtime.remove_container(Request::new(request));
-        gone_is_fine(call("RemoveContainer", MAKE_LIMIT, answer).await)
+        let response = self.runtime.remove_container(Request::new(request));
+        ignore_not_found(call("RemoveContainer", LIFECYCLE_TIMEOUT, response).await)
     }
 
     /// What each pod uses.
     pub(crate) async fn sandbox_stats(&self) -> Result<Vec<cri::PodSandboxStats>> {
         let request = cri::ListPodSandboxStatsRequest::default();
-        let answer = self.runtime.list_pod_sandbox_stats(Request::new(request));
-        Ok(call("ListPodSandboxStats", LOOK_LIMIT, answer).await?.stats)
+        let response = self.runtime.list_pod_sandbox_stats(Request::new(request));
+        Ok(call("ListPodSandboxStats", QUERY_TIMEOUT, response).await?.stats)
     }
 
     /// What each running container uses.
     pub(crate) async fn container_stats(&self) -> Result<Vec<cri::ContainerStats>> {
         let request = cri::ListContainerStatsRequest::default();
-        let answer = self.runtime.list_container_stats(Request::new(request));
-        Ok(call("ListContainerStats", LOOK_LIMIT, answer).await?.stats)
+        let response = self.runtime.list_container_stats(Request::new(request));
+        Ok(call("ListContainerStats", QUERY_TIMEOUT, response).await?.stats)
     }
 
     /// How many requests each container has failed to answer, of those that answer any.
     pub(crate) async fn failed_requests(&self) -> Result<HashMap<String, u64>> {
         let request = cri::ListPodSandboxMetricsRequest::default();
-        let answer = self.runtime.list_pod_sandbox_metrics(Request::new(request));
-        let pods = call("ListPodSandboxMetrics", LOOK_LIMIT, answer).await?.pod_metrics;
+        let response = self.runtime.list_pod_sandbox_metrics(Request::new(request));
+        let pods = call("ListPodSandboxMetrics", QUERY_TIMEOUT, response).await?.pod_metrics;
         let containers = pods.into_iter().flat_map(|pod| pod.container_metrics);
         let failed = containers.filter_map(|container| {
             let failed = container.metrics.iter().find(|metric| metric.name == REQUESTS_FAILED)?;
@@ -295,43 +299,44 @@ impl Runtime {
         &self,
         id: &str,
         command: Vec<String>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<cri::ExecSyncResponse> {
         let request = cri::ExecSyncRequest {
             container_id: id.to_owned(),
             cmd: command,
-            timeout: i64::try_from(limit.as_secs()).unwrap_or(i64::MAX),
+            timeout: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
         };
-        let limit = limit + Duration::from_secs(1);
-        call("ExecSync", limit, self.runtime.exec_sync(Request::new(request))).await
+        let timeout = timeout + Duration::from_secs(1);
+        call("ExecSync", timeout, self.runtime.exec_sync(Request::new(request))).await
     }
 
     /// Where a client executes a command.
     pub(crate) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String> {
-        Ok(call("Exec", LOOK_LIMIT, self.runtime.exec(Request::new(request))).await?.url)
+        Ok(call("Exec", QUERY_TIMEOUT, self.runtime.exec(Request::new(request))).await?.url)
     }
 
     /// Where a client meets a container's own program.
     pub(crate) async fn attach_url(&self, request: cri::AttachRequest) -> Result<String> {
-        Ok(call("Attach", LOOK_LIMIT, self.runtime.attach(Request::new(request))).await?.url)
+        Ok(call("Attach", QUERY_TIMEOUT, self.runtime.attach(Request::new(request))).await?.url)
     }
 
     /// Where a client reaches a pod's ports.
     pub(crate) async fn port_forward_url(&self, request: cri::PortForwardRequest) -> Result<String> {
-        Ok(call("PortForward", LOOK_LIMIT, self.runtime.port_forward(Request::new(request))).await?.url)
+        Ok(call("PortForward", QUERY_TIMEOUT, self.runtime.port_forward(Request::new(request))).await?.url)
     }
 
     /// What happens to containers from now on; perhaps only how they end, since kubelets start them.
     pub(crate) async fn events(&self) -> Result<BoxStream<cri::ContainerEventResponse>> {
         let mut request = Request::new(cri::GetEventsRequest::default());
-        request.metadata_mut().insert(ENDS_SUFFICE, MetadataValue::from_static("true"));
-        call("GetContainerEvents", LOOK_LIMIT, self.runtime.get_container_events(request)).await
+        request.metadata_mut().insert(TERMINATION_EVENTS_ONLY, MetadataValue::from_static("true"));
+        call("GetContainerEvents", QUERY_TIMEOUT, self.runtime.get_container_events(request)).await
     }
 
     /// The image, if the node has it.
     pub(crate) async fn image_status(&self, image: &str) -> Result<Option<cri::Image>> {
         let request = cri::ImageStatusRequest { image: Some(image_spec(image)), ..Default::default() };
-        let reply = call("ImageStatus", LOOK_LIMIT, self.images.image_status(Request::new(request))).await?;
+        let reply =
+            call("ImageStatus", QUERY_TIMEOUT, self.images.image_status(Request::new(request))).await?;
         Ok(reply.image)
     }
 
@@ -344,31 +349,31 @@ impl Runtime {
     ) -> Result<(String, Duration)> {
         let request =
             cri::PullImageRequest { image: Some(image), auth, sandbox_config: Some(sandbox_config) };
-        let _turn = self.pulling.acquire().await;
-        let begun = Instant::now();
-        let reply = call("PullImage", PULL_LIMIT, self.images.pull_image(Request::new(request))).await?;
-        Ok((reply.image_ref, begun.elapsed()))
+        let _permit = self.pull_permits.acquire().await;
+        let started_at = Instant::now();
+        let reply = call("PullImage", PULL_TIMEOUT, self.images.pull_image(Request::new(request))).await?;
+        Ok((reply.image_ref, started_at.elapsed()))
     }
 
     pub(crate) async fn remove_image(&self, image: &str) -> Result<()> {
         let request = cri::RemoveImageRequest { image: Some(image_spec(image)) };
-        let answer = self.images.remove_image(Request::new(request));
-        gone_is_fine(call("RemoveImage", MAKE_LIMIT, answer).await.map(drop))
+        let response = self.images.remove_image(Request::new(request));
+        ignore_not_found(call("RemoveImage", LIFECYCLE_TIMEOUT, response).await.map(drop))
     }
 
     /// A directory on the file system that images are on.
     pub(crate) async fn image_mountpoint(&self) -> Result<String> {
         let request = cri::ImageFsInfoRequest::default();
-        let answer = self.images.image_fs_info(Request::new(request));
-        let reply = call("ImageFsInfo", LOOK_LIMIT, answer).await?;
-        let place = reply.image_filesystems.into_iter().find_map(|filesystem| filesystem.fs_id);
+        let response = self.images.image_fs_info(Request::new(request));
+        let reply = call("ImageFsInfo", QUERY_TIMEOUT, response).await?;
+        let fs_id = reply.image_filesystems.into_iter().find_map(|filesystem| filesystem.fs_id);
         let call = "ImageFsInfo";
-        place.map(|id| id.mountpoint).ok_or(CallError::Incomplete { call, what: "a file system" })
+        fs_id.map(|id| id.mountpoint).ok_or(CallError::Incomplete { call, what: "a file system" })
     }
 
     pub(crate) async fn list_images(&self) -> Result<Vec<cri::Image>> {
         let request = cri::ListImagesRequest::default();
-        let reply = call("ListImages", LOOK_LIMIT, self.images.list_images(Request::new(request))).await?;
+        let reply = call("ListImages", QUERY_TIMEOUT, self.images.list_images(Request::new(request))).await?;
         Ok(reply.images)
     }
 }
@@ -377,7 +382,7 @@ pub(crate) fn image_spec(image: &str) -> cri::ImageSpec {
     cri::ImageSpec { image: image.to_owned(), user_specified_image: image.to_owned(), ..Default::default() }
 }
 
-fn gone_is_fine<T>(result: Result<T>) -> Result<()> {
+fn ignore_not_found<T>(result: Result<T>) -> Result<()> {
     match result {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
@@ -386,14 +391,14 @@ fn gone_is_fine<T>(result: Result<T>) -> Result<()> {
 
 async fn call<T>(
     name: &'static str,
-    limit: Duration,
-    answer: impl Future<Output = std::result::Result<Response<T>, Status>>,
+    timeout: Duration,
+    response: impl Future<Output = std::result::Result<Response<T>, Status>>,
 ) -> Result<T> {
     // A runtime of this process that panics fails in this call alone, as one behind a socket does.
-    match tokio::time::timeout(limit, AssertUnwindSafe(answer).catch_unwind()).await {
-        Ok(Ok(answer)) => Ok(answer?.into_inner()),
+    match tokio::time::timeout(timeout, AssertUnwindSafe(response).catch_unwind()).await {
+        Ok(Ok(response)) => Ok(response?.into_inner()),
         Ok(Err(_)) => Err(Status::internal("the container runtime panicked").into()),
-        Err(_) => Err(CallError::Timeout { call: name, limit_s: limit.as_secs() }),
+        Err(_) => Err(CallError::Timeout { call: name, limit_s: timeout.as_secs() }),
     }
 }
 
@@ -407,7 +412,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_that_panics_fails_alone() {
-        let failed = call("Version", LOOK_LIMIT, frail()).await.unwrap_err();
-        assert!(matches!(failed, CallError::Refused { code: Code::Internal, .. }), "{failed}");
+        let failed = call("Version", QUERY_TIMEOUT, frail()).await.unwrap_err();
+        assert!(matches!(failed, CallError::Rpc { code: Code::Internal, .. }), "{failed}");
     }
 }

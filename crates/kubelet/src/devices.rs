@@ -83,15 +83,21 @@ pub(crate) fn allocatable(devices: &[Device]) -> BTreeMap<String, Quantity> {
 }
 
 /// Why a pod cannot have the devices that it asks for. One that names its node has not asked the scheduler.
-pub(crate) fn refusal(devices: &[Device], asks: &Resources, others: &Resources) -> Option<Eviction> {
-    asks.scalar.iter().filter(|(name, _)| name.starts_with(PREFIX)).find_map(|(name, asks)| {
-        let has = devices.iter().find(|device| device.resource() == *name).map_or(0, |device| device.shares);
-        admission::device_refusal(name, *asks, others.scalar.get(name).copied().unwrap_or(0), has.into())
+pub(crate) fn rejection(devices: &[Device], requested: &Resources, in_use: &Resources) -> Option<Eviction> {
+    requested.scalar.iter().filter(|(name, _)| name.starts_with(PREFIX)).find_map(|(name, requested)| {
+        let shares =
+            devices.iter().find(|device| device.resource() == *name).map_or(0, |device| device.shares);
+        admission::device_rejection(
+            name,
+            *requested,
+            in_use.scalar.get(name).copied().unwrap_or(0),
+            shares.into(),
+        )
     })
 }
 
 /// Those that a container requests, for the runtime.
-pub(crate) fn of_container(devices: &[Device], container: &Container) -> Vec<cri::Device> {
+pub(crate) fn for_container(devices: &[Device], container: &Container) -> Vec<cri::Device> {
     let Some(limits) = container.resources.as_ref().and_then(|resources| resources.limits.as_ref()) else {
         return Vec::new();
     };

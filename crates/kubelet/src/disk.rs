@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 pub(crate) fn remove_all(directory: &Path) -> io::Result<()> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            open_all(directory)?;
+            make_accessible(directory)?;
             fs::remove_dir_all(directory)
         }
         removed => removed,
@@ -21,12 +21,12 @@ pub(crate) fn remove_all(directory: &Path) -> io::Result<()> {
 }
 
 /// Lets this process into a directory and all below it. Links are not followed.
-fn open_all(directory: &Path) -> io::Result<()> {
+fn make_accessible(directory: &Path) -> io::Result<()> {
     fs::set_permissions(directory, Permissions::from_mode(0o700))?;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            open_all(&entry.path())?;
+            make_accessible(&entry.path())?;
         }
     }
     Ok(())
@@ -58,9 +58,9 @@ pub(crate) fn save(path: &Path, bytes: &[u8]) {
         if !path.exists() {
             return create(path, 0o600)?.write_all(bytes);
         }
-        let fresh = path.with_extension("new");
-        create(&fresh, 0o600)?.write_all(bytes)?;
-        fs::rename(&fresh, path)
+        let temp_path = path.with_extension("new");
+        create(&temp_path, 0o600)?.write_all(bytes)?;
+        fs::rename(&temp_path, path)
     };
     if let Err(error) = written() {
         tracing::debug!(path = %path.display(), %error, "not kept for the next start");

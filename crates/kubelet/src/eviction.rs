@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coracle_client::events::Type;
 use coracle_plan::kubelet::eviction::{
-    Candidate, Level, Pressures, Shortage, Signal, Watch, choose, message,
+    Candidate, Level, Pressures, Shortage, Signal, ThresholdTracker, message, select_victim,
 };
 use coracle_plan::kubelet::limits::{self, Usage};
 use coracle_plan::kubelet::{ContainerPhase, Eviction, reason};
@@ -22,7 +22,7 @@ use crate::cri::Runtime;
 use crate::events::EventRecorder;
 use crate::images::ImageGc;
 use crate::node_state::NodeState;
-use crate::pods::{PodEntry, Pods};
+use crate::pods::{PodEntry, PodManager};
 use crate::stats::{Stats, disk, memory, processes};
 use crate::volumes;
 
@@ -35,7 +35,7 @@ pub(crate) struct EvictionManager {
     pub(crate) runtime: Runtime,
     pub(crate) events: EventRecorder,
     pub(crate) node: Arc<NodeState>,
-    pub(crate) pods: Arc<Pods>,
+    pub(crate) pods: Arc<PodManager>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) images: Arc<ImageGc>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct EvictionManager {
 impl EvictionManager {
     /// Looks every few seconds; never ends.
     pub(crate) async fn run(&self) {
-        let mut watch = Watch::default();
+        let mut watch = ThresholdTracker::default();
         let mut image_dir: Option<PathBuf> = None;
         loop {
             tokio::time::sleep(PERIOD).await;
@@ -51,46 +51,47 @@ impl EvictionManager {
                 image_dir = self.runtime.image_mountpoint().await.map(PathBuf::from).ok();
             }
             for entry in self.pods.all() {
-                if let Some(message) = self.excess(&entry).await {
+                if let Some(message) = self.exceeded_limit(&entry).await {
                     self.evict(&entry, message, limits::GRACE_S);
                 }
             }
             let policy = &self.config.settings.eviction;
             let (pressures, shortage) =
-                watch.observe(policy, &self.levels(image_dir.as_deref()), Timestamp::now());
-            self.announce(pressures);
+                watch.observe(policy, &self.observe_signals(image_dir.as_deref()), Timestamp::now());
+            self.publish_pressures(pressures);
             if let Some(shortage) = shortage {
-                self.relieve(&shortage).await;
+                self.reclaim(&shortage).await;
             }
         }
     }
 
     /// What a pod takes too much of, if anything.
-    async fn excess(&self, entry: &PodEntry) -> Option<String> {
+    async fn exceeded_limit(&self, entry: &PodEntry) -> Option<String> {
         let observed = entry.observed();
         let is_running = observed.containers.iter().any(|c| c.state == ContainerPhase::Running);
-        if !is_running || !limits::concerns(&observed.pod) {
+        if !is_running || !limits::has_limits(&observed.pod) {
             return None;
         }
-        let usage = Usage { empty_dirs: self.empty_dirs(entry).await };
+        let usage = Usage { empty_dirs: self.empty_dir_usage(entry).await };
         limits::excess(&observed.pod, &usage)
     }
 
-    async fn empty_dirs(&self, entry: &PodEntry) -> BTreeMap<String, u64> {
+    async fn empty_dir_usage(&self, entry: &PodEntry) -> BTreeMap<String, u64> {
         let (config, uid, pod) =
             (Arc::clone(&self.config), entry.id.uid.clone(), Arc::clone(&entry.observed().pod));
-        let measured = tokio::task::spawn_blocking(move || volumes::empty_dirs(&config, &uid, &pod)).await;
+        let measured =
+            tokio::task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
         measured.unwrap_or_default()
     }
 
     fn evict(&self, entry: &PodEntry, message: String, grace_s: i64) {
         self.events.pod_event(&entry.id, None, Type::Warning, reason::EVICTED, &message);
-        let eviction = Eviction { reason: reason::EVICTED, message, grace_s, is_refusal: false };
+        let eviction = Eviction { reason: reason::EVICTED, message, grace_s, is_rejection: false };
         self.pods.evict(&entry.id.uid, eviction);
     }
 
     /// How much the machine has left of everything.
-    fn levels(&self, image_dir: Option<&Path>) -> BTreeMap<Signal, Level> {
+    fn observe_signals(&self, image_dir: Option<&Path>) -> BTreeMap<Signal, Level> {
         let memory = memory();
         let mut levels = BTreeMap::from([
             (Signal::Memory, Level { capacity: memory.total, available: memory.available }),
@@ -100,8 +101,8 @@ impl EvictionManager {
             let disk = disk(dir);
             levels.insert(bytes, Level { capacity: disk.capacity, available: disk.available });
             // Some file systems do not count their files.
-            if disk.files > 0 {
-                levels.insert(files, Level { capacity: disk.files, available: disk.files_free });
+            if disk.inodes > 0 {
+                levels.insert(files, Level { capacity: disk.inodes, available: disk.inodes_free });
             }
         };
         add(&self.config.state_dir, Signal::Disk, Signal::Files);
@@ -112,20 +113,22 @@ impl EvictionManager {
     }
 
     /// Has the node's conditions say so.
-    fn announce(&self, pressures: Pressures) {
-        let changed =
-            self.node.pressures.send_if_modified(|known| std::mem::replace(known, pressures) != pressures);
+    fn publish_pressures(&self, pressures: Pressures) {
+        let changed = self
+            .node
+            .pressures
+            .send_if_modified(|current| std::mem::replace(current, pressures) != pressures);
         if changed {
             tracing::info!(?pressures, "the node's pressures have changed");
         }
     }
 
     /// Makes room, by removing what nobody uses, else by ending one pod.
-    async fn relieve(&self, shortage: &Shortage) {
+    async fn reclaim(&self, shortage: &Shortage) {
         let signal = shortage.threshold.signal;
-        let told = format!("Attempting to reclaim {}", signal.resource());
-        self.events.node_event(Type::Warning, "EvictionThresholdMet", &told);
-        if signal.is_disk() && (self.images.remove_unused().await || self.remove_ended()) {
+        let event_message = format!("Attempting to reclaim {}", signal.resource());
+        self.events.node_event(Type::Warning, "EvictionThresholdMet", &event_message);
+        if signal.is_disk() && (self.images.remove_unused().await || self.prune_terminated()) {
             return;
         }
         let entries = self.pods.all();
@@ -140,26 +143,26 @@ impl EvictionManager {
                 usage.iter().flat_map(|usage| &usage.containers).filter(|one| one.uid == entry.id.uid);
             let usage: u64 = match signal {
                 Signal::Memory => memory.map(|one| one.memory_bytes).sum(),
-                _ if signal.is_disk() => self.empty_dirs(entry).await.values().sum(),
+                _ if signal.is_disk() => self.empty_dir_usage(entry).await.values().sum(),
                 _ => 0,
             };
             candidates.push(candidate(entry, &observed.pod, signal, usage));
         }
-        let Some(chosen) = choose(&candidates) else {
+        let Some(victim) = select_victim(&candidates) else {
             tracing::warn!(?shortage, "no pod can be ended to make room");
             return;
         };
-        if let Some(entry) = entries.iter().find(|entry| entry.id.uid == chosen.uid) {
+        if let Some(entry) = entries.iter().find(|entry| entry.id.uid == victim.uid) {
             let grace_s = match shortage.threshold.grace_s {
                 0 => limits::GRACE_S,
                 _ => self.config.settings.eviction.pod_grace_s,
             };
-            self.evict(entry, message(shortage, chosen), grace_s);
+            self.evict(entry, message(shortage, victim), grace_s);
         }
     }
 
     /// Removes the containers of pods that have ended, with their logs; whether there were any.
-    fn remove_ended(&self) -> bool {
+    fn prune_terminated(&self) -> bool {
         let mut any = false;
         for entry in self.pods.all() {
             let observed = entry.observed();

@@ -36,13 +36,13 @@ pub(crate) async fn run(
     container: &Container,
     ip: Option<&str>,
     hook: &LifecycleHandler,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(), HookError> {
     // Apart, so that pods without hooks, which most are, need no room for one.
-    let work = Box::pin(async {
+    let handler = Box::pin(async {
         if let Some(action) = &hook.exec {
             let command = action.command.clone().unwrap_or_default();
-            return exec(runtime, container_id, command, limit).await;
+            return exec(runtime, container_id, command, timeout).await;
         }
         if let Some(action) = &hook.http_get {
             if !runtime.has_machine() {
@@ -52,8 +52,8 @@ pub(crate) async fn run(
             // As with any kubelet, an answer is enough, whatever it says.
             return match http_get(runtime, action, &host, port).await {
                 Ok(_) | Err(Outcome::Success | Outcome::Warning(_)) => Ok(()),
-                Err(Outcome::Failure(why) | Outcome::Refused(why) | Outcome::Unknown(why)) => {
-                    Err(HookError::Http(why))
+                Err(Outcome::Failure(message) | Outcome::Refused(message) | Outcome::Unknown(message)) => {
+                    Err(HookError::Http(message))
                 }
             };
         }
@@ -64,21 +64,21 @@ pub(crate) async fn run(
         }
         Err(HookError::NoHandler)
     });
-    let timed_out = HookError::Timeout { limit_s: limit.as_secs() };
-    tokio::time::timeout(limit, work).await.unwrap_or(Err(timed_out))
+    let timed_out = HookError::Timeout { limit_s: timeout.as_secs() };
+    tokio::time::timeout(timeout, handler).await.unwrap_or(Err(timed_out))
 }
 
-async fn exec(runtime: &Runtime, id: &str, command: Vec<String>, limit: Duration) -> Result<(), HookError> {
+async fn exec(runtime: &Runtime, id: &str, command: Vec<String>, timeout: Duration) -> Result<(), HookError> {
     let name = command.join(" ");
-    let done = match runtime.exec(id, command, limit).await {
-        Ok(done) => done,
+    let response = match runtime.exec(id, command, timeout).await {
+        Ok(response) => response,
         Err(source) => return Err(HookError::Exec { command: name, source }),
     };
-    if done.exit_code == 0 {
+    if response.exit_code == 0 {
         return Ok(());
     }
-    let mut output = [done.stdout, done.stderr].concat();
+    let mut output = [response.stdout, response.stderr].concat();
     output.truncate(OUTPUT_BYTES_MAX);
     let output = String::from_utf8_lossy(&output).trim().to_owned();
-    Err(HookError::Exit { command: name, code: done.exit_code, output })
+    Err(HookError::Exit { command: name, code: response.exit_code, output })
 }

@@ -12,12 +12,12 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use crate::config::Config;
 use crate::disk;
-use crate::identity::{PodId, full_hostname, hostname};
+use crate::identity::{PodId, fqdn, hostname};
 
 const PATH: &str = "/etc/hosts";
 /// Begins the file of pods in the node's network, the rest of which is the node's own.
-const HEAD_OF_NODE: &str = "# Kubernetes-managed hosts file (host network).\n";
-const HEAD: &str = "# Kubernetes-managed hosts file.
+const HOST_NETWORK_HEADER: &str = "# Kubernetes-managed hosts file (host network).\n";
+const HEADER: &str = "# Kubernetes-managed hosts file.
 127.0.0.1\tlocalhost
 ::1\tlocalhost ip6-localhost ip6-loopback
 fe00::0\tip6-localnet
@@ -64,16 +64,16 @@ fn content(config: &Config, id: &PodId, pod: &Pod, spec: &PodSpec, addresses: &[
     let title = if aliases.is_empty() { "" } else { "\n# Entries added by HostAliases.\n" };
     if spec.host_network == Some(true) {
         // A node may do without the file.
-        let of_node = fs::read_to_string(PATH).unwrap_or_default();
-        return format!("{HEAD_OF_NODE}{of_node}{title}{aliases}");
+        let node_hosts = fs::read_to_string(PATH).unwrap_or_default();
+        return format!("{HOST_NETWORK_HEADER}{node_hosts}{title}{aliases}");
     }
     let name = hostname(pod);
-    let names = match full_hostname(config, id, pod) {
+    let names = match fqdn(config, id, pod) {
         Some(full) => format!("{full}\t{name}"),
         None => name,
     };
     let own: String = addresses.iter().map(|address| format!("{address}\t{names}\n")).collect();
-    format!("{HEAD}{own}{title}{aliases}")
+    format!("{HEADER}{own}{title}{aliases}")
 }
 
 #[cfg(test)]
@@ -108,11 +108,11 @@ mod tests {
         assert!(text.ends_with("\n10.1.2.3\tdb\tdb.example\n"), "{text}");
         assert_eq!(mount(&config, &id, &pod, &containers[1], &addresses).unwrap(), None);
 
-        let mut of_node = pod.clone();
-        of_node.spec.as_mut().unwrap().host_network = Some(true);
-        let mounted = mount(&config, &id, &of_node, &containers[0], &addresses).unwrap().unwrap();
+        let mut node_hosts = pod.clone();
+        node_hosts.spec.as_mut().unwrap().host_network = Some(true);
+        let mounted = mount(&config, &id, &node_hosts, &containers[0], &addresses).unwrap().unwrap();
         let text = fs::read_to_string(mounted.host_path).unwrap();
-        assert!(text.starts_with(HEAD_OF_NODE) && !text.contains("10.128.0.2"), "{text}");
+        assert!(text.starts_with(HOST_NETWORK_HEADER) && !text.contains("10.128.0.2"), "{text}");
         assert!(text.ends_with("\n10.1.2.3\tdb\tdb.example\n"), "{text}");
     }
 }

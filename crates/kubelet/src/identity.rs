@@ -45,7 +45,7 @@ pub(crate) fn hostname(pod: &Pod) -> String {
 }
 
 /// The host name of a pod with its domain, if it has one.
-pub(crate) fn full_hostname(config: &Config, id: &PodId, pod: &Pod) -> Option<String> {
+pub(crate) fn fqdn(config: &Config, id: &PodId, pod: &Pod) -> Option<String> {
     let subdomain = pod.spec.as_ref()?.subdomain.as_deref().filter(|subdomain| !subdomain.is_empty())?;
     Some(format!("{}.{subdomain}.{}.svc.{}", hostname(pod), id.namespace, config.cluster_domain))
 }
@@ -54,7 +54,7 @@ pub(crate) fn full_hostname(config: &Config, id: &PodId, pod: &Pod) -> Option<St
 pub(crate) fn kernel_hostname(config: &Config, id: &PodId, pod: &Pod) -> String {
     let name = hostname(pod);
     let is_full = pod.spec.as_ref().is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true));
-    if is_full { full_hostname(config, id, pod).unwrap_or(name) } else { name }
+    if is_full { fqdn(config, id, pod).unwrap_or(name) } else { name }
 }
 
 #[cfg(test)]

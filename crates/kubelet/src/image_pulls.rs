@@ -27,12 +27,12 @@ impl ImagePulls {
     }
 
     /// Whether a pod that shows these may use an image that is there.
-    pub(crate) fn admits(&self, id: &str, image: &str, shown: &[HashedCredential]) -> bool {
-        self.pulls.lock().admits(id, image, shown)
+    pub(crate) fn admits(&self, id: &str, image: &str, credentials: &[HashedCredential]) -> bool {
+        self.pulls.lock().is_accessible(id, image, credentials)
     }
 
     /// Has something noted; `change` tells whether it was news.
-    pub(crate) fn note(&self, change: impl FnOnce(&mut Pulls) -> bool) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Pulls) -> bool) {
         let mut pulls = self.pulls.lock();
         if change(&mut pulls)
             && let Some(file) = &self.file

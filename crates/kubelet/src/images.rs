@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_plan::kubelet::image_gc::{Disk, Ledger, ListedImage, Policy, Removal};
+use coracle_plan::kubelet::image_gc::{Disk, ImageRecords, ListedImage, Policy, Removal};
 use jiff::Timestamp;
 use tokio::sync::Mutex;
 
 use crate::config::Config;
 use crate::cri::{CallError, Runtime};
 use crate::events::EventRecorder;
-use crate::pods::Pods;
+use crate::pods::PodManager;
 
 /// How often the disk is looked at (the real kubelet's figure).
 const PERIOD: Duration = Duration::from_secs(300);
@@ -23,21 +23,26 @@ pub(crate) struct ImageGc {
     config: Arc<Config>,
     runtime: Runtime,
     events: EventRecorder,
-    pods: Arc<Pods>,
+    pods: Arc<PodManager>,
     /// What was seen of the node's images.
-    ledger: Mutex<Ledger>,
+    records: Mutex<ImageRecords>,
 }
 
 impl ImageGc {
-    pub(crate) fn new(config: Arc<Config>, runtime: Runtime, events: EventRecorder, pods: Arc<Pods>) -> Self {
-        Self { config, runtime, events, pods, ledger: Mutex::default() }
+    pub(crate) fn new(
+        config: Arc<Config>,
+        runtime: Runtime,
+        events: EventRecorder,
+        pods: Arc<PodManager>,
+    ) -> Self {
+        Self { config, runtime, events, pods, records: Mutex::default() }
     }
 
     /// Looks every few minutes; never ends.
-    pub(crate) async fn collect(&self) {
+    pub(crate) async fn run(&self) {
         loop {
-            tokio::time::sleep(PERIOD.min(self.shortest())).await;
-            if let Err(error) = self.round(self.config.settings.image_gc).await {
+            tokio::time::sleep(PERIOD.min(self.shortest_age())).await;
+            if let Err(error) = self.collect_once(self.config.settings.image_gc).await {
                 tracing::warn!(%error, "unused images cannot be looked for");
             }
         }
@@ -46,11 +51,11 @@ impl ImageGc {
     /// Removes every image that no container has, since the disk is full; whether there were any.
     pub(crate) async fn remove_unused(&self) -> bool {
         let policy = Policy { high_percent: 0, low_percent: 0, min_age_s: 0, max_age_s: 0 };
-        self.round(policy).await.unwrap_or(0) > 0
+        self.collect_once(policy).await.unwrap_or(0) > 0
     }
 
     /// A policy with a short life for images is also kept.
-    fn shortest(&self) -> Duration {
+    fn shortest_age(&self) -> Duration {
         let policy = self.config.settings.image_gc;
         let ages = [policy.min_age_s, policy.max_age_s];
         let least = ages.into_iter().filter(|age| *age > 0).min().unwrap_or(i64::MAX);
@@ -58,10 +63,10 @@ impl ImageGc {
     }
 
     /// Removes what the policy says; how many images.
-    async fn round(&self, policy: Policy) -> Result<usize, CallError> {
-        let mut ledger = self.ledger.lock().await;
+    async fn collect_once(&self, policy: Policy) -> Result<usize, CallError> {
+        let mut records = self.records.lock().await;
         let runtime = &self.runtime;
-        let known = self.config.image_pulls.ids();
+        let recorded = self.config.image_pulls.ids();
         let images = runtime.list_images().await?;
         let mut in_use = BTreeSet::new();
         for container in runtime.containers(None).await? {
@@ -81,18 +86,19 @@ impl ImageGc {
             ListedImage { id: image.id, size: image.size, pinned: image.pinned }
         });
         let listed: Vec<ListedImage> = listed.collect();
-        let there: BTreeSet<&str> = listed.iter().map(|image| image.id.as_str()).collect();
-        let gone: BTreeSet<String> = known.into_iter().filter(|id| !there.contains(id.as_str())).collect();
-        self.config.image_pulls.note(|pulls| pulls.forget(&gone));
+        let present: BTreeSet<&str> = listed.iter().map(|image| image.id.as_str()).collect();
+        let gone: BTreeSet<String> =
+            recorded.into_iter().filter(|id| !present.contains(id.as_str())).collect();
+        self.config.image_pulls.update(|pulls| pulls.forget(&gone));
         let now = Timestamp::now();
-        ledger.observe(listed, &in_use, now);
-        let place = runtime.image_mountpoint().await?;
-        let Ok(disk) = rustix::fs::statvfs(place.as_str()) else { return Ok(0) };
+        records.observe(listed, &in_use, now);
+        let mountpoint = runtime.image_mountpoint().await?;
+        let Ok(disk) = rustix::fs::statvfs(mountpoint.as_str()) else { return Ok(0) };
         let disk = Disk {
             capacity: disk.f_blocks.saturating_mul(disk.f_frsize),
             available: disk.f_bavail.saturating_mul(disk.f_frsize),
         };
-        let Removal { images, short } = ledger.removal(policy, disk, now);
+        let Removal { images, shortfall } = records.removal(policy, disk, now);
         let mut removed = 0;
         for image in images {
             match runtime.remove_image(&image).await {
@@ -103,7 +109,7 @@ impl ImageGc {
                 Err(error) => tracing::warn!(%image, %error, "an unused image cannot be removed"),
             }
         }
-        if let Some((wanted, found)) = short.filter(|_| policy == self.config.settings.image_gc) {
+        if let Some((wanted, found)) = shortfall.filter(|_| policy == self.config.settings.image_gc) {
             let message = format!(
                 "Failed to garbage collect required amount of images. Attempted to free {wanted} bytes, \
              but only found {found} bytes eligible to free."

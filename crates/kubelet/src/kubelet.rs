@@ -19,12 +19,12 @@ use crate::images::ImageGc;
 use crate::logs::rotation;
 use crate::node::NodeReporter;
 use crate::node_state::NodeState;
-use crate::objects::Objects;
+use crate::objects::ObjectFetcher;
 use crate::pleg::Pleg;
 use crate::pod_workers::PodWorkers;
-use crate::pods::{PodEntry, Pods};
+use crate::pods::{PodEntry, PodManager};
 use crate::probes::Prober;
-use crate::static_pods::Mirrors;
+use crate::static_pods::MirrorPods;
 use crate::stats::Stats;
 use crate::sync_loop::SyncLoop;
 use crate::{requests, server, static_pods, volumes};
@@ -33,13 +33,13 @@ use crate::{requests, server, static_pods, volumes};
 pub(crate) struct Kubelet {
     pub(crate) config: Arc<Config>,
     pub(crate) node: Arc<NodeState>,
-    pub(crate) pods: Arc<Pods>,
+    pub(crate) pods: Arc<PodManager>,
     client: Client,
     runtime: Runtime,
     events: EventRecorder,
     services: Informer<Service>,
     prober: Arc<Prober>,
-    mirrors: Arc<Mirrors>,
+    mirrors: Arc<MirrorPods>,
     stats: Arc<Stats>,
 }
 
@@ -62,9 +62,10 @@ impl Kubelet {
         };
         let recorder = config.fake.as_ref().map_or_else(own, |fake| fake.recorder.clone());
         let events = EventRecorder::new(recorder, &config.node_name, Arc::clone(&node));
-        let (pods, queue) = Pods::new(Arc::clone(&config), events.clone(), Arc::clone(&node));
+        let (pods, queue) = PodManager::new(Arc::clone(&config), events.clone(), Arc::clone(&node));
         let pods = Arc::new(pods);
-        let mirrors = Mirrors::new(Arc::clone(&config), client.clone(), Arc::clone(&node), Arc::clone(&pods));
+        let mirrors =
+            MirrorPods::new(Arc::clone(&config), client.clone(), Arc::clone(&node), Arc::clone(&pods));
         let kubelet = Self {
             prober: Arc::new(Prober::new(
                 runtime.clone(),
@@ -95,7 +96,7 @@ impl Kubelet {
             pods: Arc::clone(&self.pods),
             prober: Arc::clone(&self.prober),
             mirrors: Arc::clone(&self.mirrors),
-            objects: Objects::new(self.client.clone()),
+            objects: ObjectFetcher::new(self.client.clone()),
             services: self.services.clone(),
             status_writes: Default::default(),
             workers: Default::default(),
@@ -120,7 +121,7 @@ impl Kubelet {
     }
 
     /// What the node API serves.
-    pub(crate) fn served(&self) -> Arc<server::Host> {
+    pub(crate) fn server_host(&self) -> Arc<server::Host> {
         Arc::new(server::Host {
             config: Arc::clone(&self.config),
             runtime: self.runtime.clone(),
@@ -139,7 +140,7 @@ impl Kubelet {
     }
 
     /// Runs whatever looks at the machine now and then; never ends.
-    pub(crate) async fn run_upkeep(&self, informers: &Informers) {
+    pub(crate) async fn run_housekeeping(&self, informers: &Informers) {
         let Self { config, client, runtime, events, pods, .. } = self;
         let images = ImageGc::new(Arc::clone(config), runtime.clone(), events.clone(), Arc::clone(pods));
         let images = Arc::new(images);
@@ -153,7 +154,7 @@ impl Kubelet {
             images: Arc::clone(&images),
         };
         tokio::select! {
-            () = images.collect() => {}
+            () = images.run() => {}
             () = rotation::run(config, runtime, pods) => {}
             () = requests::watch(runtime, events, pods) => {}
             () = eviction.run() => {}

@@ -23,7 +23,7 @@ pub(crate) struct NodeState {
     /// Whether the machine is about to stop.
     pub(crate) shutting_down: watch::Sender<bool>,
     /// Whether it has started without an API server, and has not heard from one since.
-    pub(crate) alone: AtomicBool,
+    pub(crate) standalone: AtomicBool,
     facts: RwLock<Arc<NodeFacts>>,
 }
 
@@ -41,14 +41,14 @@ impl NodeState {
             reported_ready,
             pressures: watch::Sender::new(Pressures::default()),
             shutting_down: watch::Sender::new(false),
-            alone: AtomicBool::new(false),
+            standalone: AtomicBool::new(false),
             facts: RwLock::new(Arc::new(facts)),
         }
     }
 
     /// Whether nobody is there to ask, so that what is remembered is used without waiting.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.alone.load(Ordering::Relaxed)
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.standalone.load(Ordering::Relaxed)
     }
 
     /// What pods can learn of the node, and what they are admitted by.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use coracle_client::api_message;
 use coracle_plan::kubelet::sources::{SourceRef, Sources, TokenRef};
 use coracle_plan::storage::claim::{is_bound, volume_of};
-use coracle_plan::storage::matching::is_promised;
+use coracle_plan::storage::matching::is_prebound;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use crate::identity::PodId;
 
 /// Limit of one request.
-const REQUEST_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The cluster's root certificates are the same in every namespace and hardly ever change:
 /// they may be this old.
 const ROOT_CA_AGE_MAX: Duration = Duration::from_secs(60);
@@ -52,7 +52,7 @@ impl FetchError {
 }
 
 /// The one place that fetches objects for pods.
-pub(crate) struct Objects {
+pub(crate) struct ObjectFetcher {
     client: Client,
     config_maps: Cache<ConfigMap>,
     secrets: Cache<Secret>,
@@ -64,7 +64,7 @@ struct Token {
     renew_at: Timestamp,
 }
 
-impl Objects {
+impl ObjectFetcher {
     pub(crate) fn new(client: Client) -> Self {
         Self { client, config_maps: Cache::new(), secrets: Cache::new(), tokens: Mutex::new(HashMap::new()) }
     }
@@ -105,13 +105,13 @@ impl Objects {
         since: Instant,
     ) -> Result<Option<Arc<ConfigMap>>, FetchError> {
         let key = (pod.namespace.clone(), name.to_owned());
-        if let Some(known) = self.config_maps.get(&key, since) {
-            return Ok(known);
+        if let Some(cached) = self.config_maps.get(&key, since) {
+            return Ok(cached);
         }
         let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &pod.namespace);
-        let asked = Instant::now();
-        let found = limited(format!("configmap \"{name}\""), api.get_opt(name)).await?;
-        Ok(self.config_maps.put(key, found, asked))
+        let requested_at = Instant::now();
+        let found = fetch_with_timeout(format!("configmap \"{name}\""), api.get_opt(name)).await?;
+        Ok(self.config_maps.put(key, found, requested_at))
     }
 
     async fn secret(
@@ -121,28 +121,32 @@ impl Objects {
         since: Instant,
     ) -> Result<Option<Arc<Secret>>, FetchError> {
         let key = (pod.namespace.clone(), name.to_owned());
-        if let Some(known) = self.secrets.get(&key, since) {
-            return Ok(known);
+        if let Some(cached) = self.secrets.get(&key, since) {
+            return Ok(cached);
         }
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &pod.namespace);
-        let asked = Instant::now();
-        let found = limited(format!("secret \"{name}\""), api.get_opt(name)).await?;
-        Ok(self.secrets.put(key, found, asked))
+        let requested_at = Instant::now();
+        let found = fetch_with_timeout(format!("secret \"{name}\""), api.get_opt(name)).await?;
+        Ok(self.secrets.put(key, found, requested_at))
     }
 
     /// The volume that a claim of the pod's namespace has got.
-    pub(crate) async fn claimed(&self, pod: &PodId, claim: &str) -> Result<PersistentVolume, FetchError> {
+    pub(crate) async fn bound_volume(
+        &self,
+        pod: &PodId,
+        claim: &str,
+    ) -> Result<PersistentVolume, FetchError> {
         let what = format!("persistentvolumeclaim \"{claim}\"");
         let unusable = |message: &str| FetchError::Api { what: what.clone(), message: message.to_owned() };
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &pod.namespace);
-        let found = limited(what.clone(), claims.get(claim)).await?;
+        let found = fetch_with_timeout(what.clone(), claims.get(claim)).await?;
         if !is_bound(&found) {
             return Err(unusable("it is not bound to a volume yet"));
         }
         let name = volume_of(&found);
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        let volume = limited(format!("persistentvolume \"{name}\""), volumes.get(name)).await?;
-        if !is_promised(&volume, &found) {
+        let volume = fetch_with_timeout(format!("persistentvolume \"{name}\""), volumes.get(name)).await?;
+        if !is_prebound(&volume, &found) {
             return Err(unusable(&format!("volume {name:?} is another claim's")));
         }
         Ok(volume)
@@ -153,24 +157,24 @@ impl Objects {
         &self,
         pod: &PodId,
         service_account: &str,
-        wanted: &TokenRef,
+        token_ref: &TokenRef,
     ) -> Result<String, FetchError> {
-        let key = (pod.uid.clone(), wanted.clone());
+        let key = (pod.uid.clone(), token_ref.clone());
         let now = Timestamp::now();
         if let Some(token) = self.tokens.lock().get(&key).filter(|t| now < t.renew_at) {
             return Ok(token.text.clone());
         }
-        let request = token_request(pod, wanted);
+        let request = token_request(pod, token_ref);
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), &pod.namespace);
         let what = format!("token of service account \"{service_account}\"");
         let params = PostParams::default();
-        let answer = api.create_token_request(service_account, &params, &request);
-        let status = limited(what.clone(), answer).await?.status.unwrap_or_default();
+        let response = api.create_token_request(service_account, &params, &request);
+        let status = fetch_with_timeout(what.clone(), response).await?.status.unwrap_or_default();
         let Some(text) = status.token else {
             return Err(FetchError::Api { what, message: "the answer holds no token".to_owned() });
         };
         let expires = status.expiration_timestamp.map_or(now, |t| t.0);
-        let renew_at = renewal(now, expires);
+        let renew_at = renewal_time(now, expires);
         self.tokens.lock().insert(key, Token { text: text.clone(), renew_at });
         Ok(text)
     }
@@ -181,12 +185,12 @@ impl Objects {
     }
 }
 
-fn token_request(pod: &PodId, wanted: &TokenRef) -> TokenRequest {
-    let audiences = (!wanted.audience.is_empty()).then(|| vec![wanted.audience.clone()]);
+fn token_request(pod: &PodId, token_ref: &TokenRef) -> TokenRequest {
+    let audiences = (!token_ref.audience.is_empty()).then(|| vec![token_ref.audience.clone()]);
     TokenRequest {
         spec: Some(TokenRequestSpec {
             audiences: Some(audiences.unwrap_or_default()),
-            expiration_seconds: Some(wanted.expiration_s),
+            expiration_seconds: Some(token_ref.expiration_s),
             bound_object_ref: Some(BoundObjectReference {
                 api_version: Some("v1".to_owned()),
                 kind: Some("Pod".to_owned()),
@@ -199,16 +203,16 @@ fn token_request(pod: &PodId, wanted: &TokenRef) -> TokenRequest {
 }
 
 /// When four fifths of a token's life are over.
-fn renewal(now: Timestamp, expires: Timestamp) -> Timestamp {
+fn renewal_time(now: Timestamp, expires: Timestamp) -> Timestamp {
     let life_s = expires.as_second().saturating_sub(now.as_second()).max(0);
     now.checked_add(SignedDuration::from_secs(life_s / 5 * 4)).unwrap_or(now)
 }
 
-async fn limited<T>(
+async fn fetch_with_timeout<T>(
     what: String,
-    answer: impl Future<Output = Result<T, kube::Error>>,
+    response: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, FetchError> {
-    match tokio::time::timeout(REQUEST_LIMIT, answer).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => {
             let message = api_message(&error);
@@ -220,7 +224,7 @@ async fn limited<T>(
             })
         }
         Err(_) => {
-            let message = format!("none within {} s", REQUEST_LIMIT.as_secs());
+            let message = format!("none within {} s", REQUEST_TIMEOUT.as_secs());
             Err(FetchError::Outage { what, message })
         }
     }
@@ -243,27 +247,27 @@ impl<K> Cache<K> {
 
     fn get(&self, key: &Key, since: Instant) -> Option<Option<Arc<K>>> {
         let entries = self.entries.lock();
-        let (asked, found) = entries.get(key)?;
-        (*asked >= since).then(|| found.clone())
+        let (requested_at, found) = entries.get(key)?;
+        (*requested_at >= since).then(|| found.clone())
     }
 
-    fn put(&self, key: Key, found: Option<K>, asked: Instant) -> Option<Arc<K>> {
+    fn put(&self, key: Key, found: Option<K>, requested_at: Instant) -> Option<Arc<K>> {
         let found = found.map(Arc::new);
         let mut entries = self.entries.lock();
         if entries.len() >= CACHED_MAX {
             drop_oldest(&mut entries);
         }
-        entries.insert(key, (asked, found.clone()));
+        entries.insert(key, (requested_at, found.clone()));
         found
     }
 }
 
 /// Halves a cache that is full.
 fn drop_oldest<Q: Eq + Hash, V>(entries: &mut HashMap<Q, (Instant, V)>) {
-    let mut ages: Vec<Instant> = entries.values().map(|(asked, _)| *asked).collect();
+    let mut ages: Vec<Instant> = entries.values().map(|(requested_at, _)| *requested_at).collect();
     ages.sort_unstable();
     if let Some(middle) = ages.get(ages.len() / 2).copied() {
-        entries.retain(|_, (asked, _)| *asked > middle);
+        entries.retain(|_, (requested_at, _)| *requested_at > middle);
     }
 }
 
@@ -284,7 +288,7 @@ mod tests {
     #[test]
     fn tokens_are_renewed_before_they_expire() {
         let at = |s| Timestamp::from_second(s).unwrap();
-        assert_eq!(renewal(at(0), at(3600)), at(2880));
-        assert_eq!(renewal(at(10), at(5)), at(10));
+        assert_eq!(renewal_time(at(0), at(3600)), at(2880));
+        assert_eq!(renewal_time(at(10), at(5)), at(10));
     }
 }

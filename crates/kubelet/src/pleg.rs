@@ -15,59 +15,59 @@ use tonic::Status;
 use crate::convert::uid_of;
 use crate::cri::{CallError, Runtime};
 use crate::node_state::NodeState;
-use crate::pods::{Pods, RuntimePod};
+use crate::pods::{PodManager, RuntimePod};
 
 /// How often everything is listed although no event asked for it.
 const RELIST_PERIOD: Duration = Duration::from_secs(60);
 /// The same where the runtime tells no events, as containerd 1.6 (Kubernetes' kubelet: `genericPlegRelistPeriod`).
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The pause before the runtime is asked again: from the first failure to the longest.
-const RETRY: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 /// Tells pods what happens to their containers.
 pub(crate) struct Pleg {
     pub(crate) runtime: Runtime,
     pub(crate) node: Arc<NodeState>,
-    pub(crate) pods: Arc<Pods>,
+    pub(crate) pods: Arc<PodManager>,
 }
 
 impl Pleg {
     /// Lists everything, as soon as the runtime answers at all.
     pub(crate) async fn first_list(&self) -> HashMap<String, RuntimePod> {
-        let mut pause = RETRY.0;
+        let mut backoff = BACKOFF.0;
         loop {
-            match self.introduce().await {
+            match self.try_first_list().await {
                 Ok(found) => return found,
                 Err(error) => tracing::debug!(%error, "waiting for the container runtime"),
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY.1);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF.1);
         }
     }
 
-    async fn introduce(&self) -> Result<HashMap<String, RuntimePod>, CallError> {
+    async fn try_first_list(&self) -> Result<HashMap<String, RuntimePod>, CallError> {
         let version = self.runtime.version().await?;
         self.node.update_facts(|facts| facts.runtime_name = version.runtime_name);
         self.list().await
     }
 
     /// Follows events, listing everything now and then; never ends.
-    pub(crate) async fn follow(&self) {
-        let mut pause = RETRY.0;
+    pub(crate) async fn run(&self) {
+        let mut backoff = BACKOFF.0;
         loop {
-            match self.follow_once().await {
-                Ok(()) => pause = RETRY.0,
+            match self.watch_events().await {
+                Ok(()) => backoff = BACKOFF.0,
                 Err(error) => {
                     tracing::warn!(%error, "the container runtime's events broke off");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(RETRY.1);
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(BACKOFF.1);
                 }
             }
         }
     }
 
     /// Follows one stream of events to its end.
-    async fn follow_once(&self) -> Result<(), CallError> {
+    async fn watch_events(&self) -> Result<(), CallError> {
         let mut events = match Box::pin(self.runtime.events()).await {
             Err(error) if error.is_unimplemented() => return Box::pin(self.poll()).await,
             events => events?,
@@ -109,7 +109,7 @@ impl Pleg {
         let uid = sandbox.and_then(|s| s.metadata.as_ref()).map(|m| m.uid.clone());
         let uid = uid.filter(|uid| !uid.is_empty()).or_else(|| self.owner(&event.container_id));
         if let Some(uid) = uid {
-            self.pods.touched(&uid, &event.container_id);
+            self.pods.handle_container_event(&uid, &event.container_id);
         }
     }
 
@@ -126,7 +126,7 @@ impl Pleg {
         let found = self.list().await?;
         let sandboxes: HashMap<String, Vec<(String, bool)>> =
             found.iter().map(|(uid, found)| (uid.clone(), found.sandboxes.clone())).collect();
-        for uid in self.pods.relisted(found) {
+        for uid in self.pods.handle_relist(found) {
             for (id, _) in sandboxes.get(&uid).into_iter().flatten() {
                 tracing::info!(%uid, sandbox = %id, "removing a sandbox whose pod is gone");
                 self.runtime.stop_sandbox(id).await?;

@@ -9,7 +9,7 @@ use coracle_plan::kubelet::{ContainerKind, containers, field_path};
 
 use crate::cri::Runtime;
 use crate::events::EventRecorder;
-use crate::pods::Pods;
+use crate::pods::PodManager;
 
 /// How often the counts are looked at.
 const PERIOD: Duration = Duration::from_secs(30);
@@ -25,13 +25,13 @@ struct FailedRequests {
 }
 
 /// Looks again and again; never ends.
-pub(crate) async fn watch(runtime: &Runtime, events: &EventRecorder, pods: &Pods) {
+pub(crate) async fn watch(runtime: &Runtime, events: &EventRecorder, pods: &PodManager) {
     let mut observed = HashMap::new();
     loop {
         tokio::time::sleep(PERIOD).await;
         // Other runtimes count nothing, or have no such call.
         let Ok(failed) = runtime.failed_requests().await else { continue };
-        for id in keep_failing(&mut observed, failed) {
+        for id in persistently_failing(&mut observed, failed) {
             let entries = pods.all();
             let name = |records: &[coracle_plan::kubelet::ContainerRecord]| {
                 records.iter().find(|record| record.id == id).map(|record| record.name.clone())
@@ -50,18 +50,21 @@ pub(crate) async fn watch(runtime: &Runtime, events: &EventRecorder, pods: &Pods
 }
 
 /// The containers of which more requests have failed at this look and at the one before.
-fn keep_failing(observed: &mut HashMap<String, FailedRequests>, failed: HashMap<String, u64>) -> Vec<String> {
+fn persistently_failing(
+    observed: &mut HashMap<String, FailedRequests>,
+    failed: HashMap<String, u64>,
+) -> Vec<String> {
     let mut last = std::mem::take(observed);
-    let mut going_on = Vec::new();
+    let mut failing = Vec::new();
     for (id, failed) in failed {
         let before = last.remove(&id).unwrap_or_default();
         let grew = failed > before.failed;
         if grew && before.grew {
-            going_on.push(id.clone());
+            failing.push(id.clone());
         }
         observed.insert(id, FailedRequests { failed, grew });
     }
-    going_on
+    failing
 }
 
 #[cfg(test)]
@@ -71,10 +74,11 @@ mod tests {
     #[test]
     fn one_failure_is_no_event() {
         let mut observed = HashMap::new();
-        let mut look =
-            |failed: u64| keep_failing(&mut observed, HashMap::from([("c".to_owned(), failed)])).len();
+        let mut look = |failed: u64| {
+            persistently_failing(&mut observed, HashMap::from([("c".to_owned(), failed)])).len()
+        };
         assert_eq!([0, 1, 1, 5, 6, 7, 7, 8].map(&mut look), [0, 0, 0, 0, 1, 1, 0, 0]);
-        assert!(keep_failing(&mut observed, HashMap::new()).is_empty());
+        assert!(persistently_failing(&mut observed, HashMap::new()).is_empty());
         assert!(observed.is_empty(), "containers that are gone are forgotten");
     }
 }

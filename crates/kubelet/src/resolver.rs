@@ -9,24 +9,24 @@ use k8s_openapi::api::core::v1::{PodDNSConfig, PodSpec};
 use crate::config::Config;
 
 /// How the node itself looks names up, which pods have that share its network or ask for it.
-const OF_NODE: &str = "/etc/resolv.conf";
+const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// What a pod of `namespace` is to look names up by.
 pub(crate) fn dns_config(config: &Config, namespace: &str, spec: &PodSpec) -> cri::DnsConfig {
     let mut dns = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
         "None" => cri::DnsConfig::default(),
-        "ClusterFirstWithHostNet" => of_cluster(config, namespace),
-        "ClusterFirst" if spec.host_network != Some(true) => of_cluster(config, namespace),
+        "ClusterFirstWithHostNet" => cluster_dns_config(config, namespace),
+        "ClusterFirst" if spec.host_network != Some(true) => cluster_dns_config(config, namespace),
         // A node without the file has nothing to say.
-        _ => read(&fs::read_to_string(OF_NODE).unwrap_or_default()),
+        _ => parse_resolv_conf(&fs::read_to_string(RESOLV_CONF).unwrap_or_default()),
     };
-    if let Some(own) = &spec.dns_config {
-        add(&mut dns, own);
+    if let Some(overrides) = &spec.dns_config {
+        merge(&mut dns, overrides);
     }
     dns
 }
 
-fn of_cluster(config: &Config, namespace: &str) -> cri::DnsConfig {
+fn cluster_dns_config(config: &Config, namespace: &str) -> cri::DnsConfig {
     let domain = &config.cluster_domain;
     cri::DnsConfig {
         servers: config.cluster_dns.iter().map(ToString::to_string).collect(),
@@ -36,7 +36,7 @@ fn of_cluster(config: &Config, namespace: &str) -> cri::DnsConfig {
 }
 
 /// What a file says, by resolv.conf(5). The last of its search lists counts.
-fn read(text: &str) -> cri::DnsConfig {
+fn parse_resolv_conf(text: &str) -> cri::DnsConfig {
     let mut dns = cri::DnsConfig::default();
     for line in text.lines() {
         let mut words = line.split_whitespace();
@@ -53,17 +53,17 @@ fn read(text: &str) -> cri::DnsConfig {
 }
 
 /// Adds what a pod says itself. Nothing comes twice, and the last option of a name wins.
-fn add(dns: &mut cri::DnsConfig, own: &PodDNSConfig) {
-    let more = |all: &mut Vec<String>, own: &Option<Vec<String>>| {
-        for one in own.iter().flatten() {
+fn merge(dns: &mut cri::DnsConfig, overrides: &PodDNSConfig) {
+    let more = |all: &mut Vec<String>, overrides: &Option<Vec<String>>| {
+        for one in overrides.iter().flatten() {
             if !all.contains(one) {
                 all.push(one.clone());
             }
         }
     };
-    more(&mut dns.servers, &own.nameservers);
-    more(&mut dns.searches, &own.searches);
-    dns.options.extend(own.options.iter().flatten().filter_map(|option| {
+    more(&mut dns.servers, &overrides.nameservers);
+    more(&mut dns.searches, &overrides.searches);
+    dns.options.extend(overrides.options.iter().flatten().filter_map(|option| {
         let name = option.name.as_deref()?;
         Some(match option.value.as_deref().filter(|value| !value.is_empty()) {
             Some(value) => format!("{name}:{value}"),
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_pod_adds_to_what_its_policy_gives() {
-        let own = json!({"nameservers": ["1.1.1.1", "1.1.1.1"], "searches": ["svc.c.local", "example.org"],
+        let overrides = json!({"nameservers": ["1.1.1.1", "1.1.1.1"], "searches": ["svc.c.local", "example.org"],
             "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]});
         let cases = [
             (json!({}), " | ns.svc.c.local svc.c.local c.local | ndots:5"),
@@ -100,11 +100,11 @@ mod tests {
                 " | ns.svc.c.local svc.c.local c.local | ndots:5",
             ),
             (
-                json!({"dnsConfig": own}),
+                json!({"dnsConfig": overrides}),
                 "1.1.1.1 | ns.svc.c.local svc.c.local c.local example.org | ndots:2 edns0",
             ),
             (
-                json!({"dnsPolicy": "None", "dnsConfig": own}),
+                json!({"dnsPolicy": "None", "dnsConfig": overrides}),
                 "1.1.1.1 | svc.c.local example.org | ndots:2 edns0",
             ),
         ];
@@ -117,7 +117,7 @@ mod tests {
     fn the_nodes_file_is_read_as_resolvers_do() {
         let text = "# none\nsearch a b\nnameserver 10.1.1.1 \nnameserver\tfe80::1\nsearch b\n\
                     options rotate trust-ad\n";
-        let dns = read(text);
+        let dns = parse_resolv_conf(text);
         assert_eq!(dns.servers, ["10.1.1.1", "fe80::1"]);
         assert_eq!(dns.searches, ["b"]);
         assert_eq!(dns.options, ["rotate", "trust-ad"]);

@@ -8,16 +8,16 @@ use k8s_openapi::api::core::v1::{Container, PodSecurityContext, PodSpec, Securit
 
 /// The security context that a container is made with.
 pub(crate) fn security_context(spec: &PodSpec, container: &Container) -> cri::LinuxContainerSecurityContext {
-    let (own, of_pod) = contexts(spec, container);
+    let (own, pod_level) = contexts(spec, container);
     let number =
-        |own: Option<i64>, of_pod: Option<i64>| own.or(of_pod).map(|value| cri::Int64Value { value });
-    let groups = of_pod.supplemental_groups.iter().flatten().chain(&of_pod.fs_group);
+        |own: Option<i64>, pod_level: Option<i64>| own.or(pod_level).map(|value| cri::Int64Value { value });
+    let groups = pod_level.supplemental_groups.iter().flatten().chain(&pod_level.fs_group);
     cri::LinuxContainerSecurityContext {
         privileged: own.privileged.unwrap_or(false),
         readonly_rootfs: own.read_only_root_filesystem.unwrap_or(false),
         no_new_privs: own.allow_privilege_escalation == Some(false),
-        run_as_user: number(own.run_as_user, of_pod.run_as_user),
-        run_as_group: number(own.run_as_group, of_pod.run_as_group),
+        run_as_user: number(own.run_as_user, pod_level.run_as_user),
+        run_as_group: number(own.run_as_group, pod_level.run_as_group),
         supplemental_groups: groups.copied().collect(),
         capabilities: own.capabilities.as_ref().map(|given| cri::Capability {
             add_capabilities: given.add.clone().unwrap_or_default(),
@@ -43,12 +43,12 @@ pub(crate) fn set_image_user(context: &mut cri::LinuxContainerSecurityContext, i
 
 /// What CRI has no fields for: that the programs are not to be root, and the group of the pod's volumes.
 pub(crate) fn annotations(spec: &PodSpec, container: &Container) -> Vec<(String, String)> {
-    let (own, of_pod) = contexts(spec, container);
+    let (own, pod_level) = contexts(spec, container);
     let mut annotations = Vec::new();
-    if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {
+    if own.run_as_non_root.or(pod_level.run_as_non_root) == Some(true) {
         annotations.push((NON_ROOT.to_owned(), true.to_string()));
     }
-    let Some(group) = of_pod.fs_group else { return annotations };
+    let Some(group) = pod_level.fs_group else { return annotations };
     let is_owned = |name: &str| {
         let volume = spec.volumes.iter().flatten().find(|volume| volume.name == name);
         volume.is_some_and(|volume| volume.host_path.is_none() && volume.image.is_none())

@@ -115,8 +115,8 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     };
     let machine = async {
         let Some(server) = server else { return };
-        let upkeep = Box::pin(stop.run_until_cancelled(kubelet.run_upkeep(&informers)));
-        tokio::join!(Box::pin(server.run(kubelet.served(), stop.clone())), upkeep);
+        let housekeeping = Box::pin(stop.run_until_cancelled(kubelet.run_housekeeping(&informers)));
+        tokio::join!(Box::pin(server.run(kubelet.server_host(), stop.clone())), housekeeping);
     };
     tokio::join!(
         end,

@@ -12,7 +12,7 @@ use coracle_plan::scheduler::pod_info::is_terminal;
 
 use crate::config::Settings;
 use crate::node_state::NodeState;
-use crate::pods::{PodEntry, Pods};
+use crate::pods::{PodEntry, PodManager};
 
 const REASON: &str = "Terminated";
 const MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
@@ -22,7 +22,7 @@ const PERIOD: Duration = Duration::from_millis(50);
 const MARGIN: Duration = Duration::from_secs(1);
 
 /// Ends all pods, if there is time to; then the node may go.
-pub(crate) async fn drain(settings: &Settings, node: &NodeState, pods: &Pods) {
+pub(crate) async fn drain(settings: &Settings, node: &NodeState, pods: &PodManager) {
     if settings.shutdown_grace.is_zero() {
         return;
     }
@@ -33,17 +33,17 @@ pub(crate) async fn drain(settings: &Settings, node: &NodeState, pods: &Pods) {
         priority.unwrap_or(0) >= CRITICAL_PRIORITY
     };
     let (critical, others): (Vec<_>, Vec<_>) = pods.all().into_iter().partition(|entry| is_critical(entry));
-    end(pods, &others, settings.shutdown_grace - last).await;
-    end(pods, &critical, last).await;
+    terminate(pods, &others, settings.shutdown_grace - last).await;
+    terminate(pods, &critical, last).await;
 }
 
-async fn end(pods: &Pods, entries: &[Arc<PodEntry>], grace: Duration) {
+async fn terminate(pods: &PodManager, entries: &[Arc<PodEntry>], grace: Duration) {
     // Those that wait for an image or to run again end too, so that others are made for them elsewhere.
     for entry in entries.iter().filter(|entry| !is_terminal(&entry.observed().pod)) {
         let own = entry.observed().pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
-        let most = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
-        let grace_s = own.unwrap_or(GRACE_DEFAULT_S).min(most);
-        let eviction = Eviction { reason: REASON, message: MESSAGE.to_owned(), grace_s, is_refusal: false };
+        let max_s = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
+        let grace_s = own.unwrap_or(GRACE_DEFAULT_S).min(max_s);
+        let eviction = Eviction { reason: REASON, message: MESSAGE.to_owned(), grace_s, is_rejection: false };
         pods.evict(&entry.id.uid, eviction);
     }
     let ended = async {

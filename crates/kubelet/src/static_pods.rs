@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use coracle_client::Change;
 use coracle_plan::kubelet::static_pod::{
-    ManifestError, is_mirror, is_static, mirror_of, mirrors, of_manifest,
+    ManifestError, from_manifest, is_mirror, is_static, mirror_of, mirrors,
 };
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, PostParams, Preconditions};
@@ -22,36 +22,41 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::api_call::{ApiError, within};
+use crate::api_call::{ApiError, with_timeout};
 use crate::config::Config;
 use crate::node_state::NodeState;
-use crate::pods::Pods;
+use crate::pods::PodManager;
 
 /// How often the directory is looked at.
 const PERIOD: Duration = Duration::from_secs(2);
 /// Limit of one request.
-const REQUEST_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Files that are read; more are left out, and that is logged.
 const FILES_MAX: usize = 256;
 /// Largest manifest that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The mirror pods that the API server has of this node.
-pub(crate) struct Mirrors {
+pub(crate) struct MirrorPods {
     config: Arc<Config>,
     client: Client,
     node: Arc<NodeState>,
-    pods: Arc<Pods>,
+    pods: Arc<PodManager>,
     /// By namespace and name.
-    known: Mutex<HashMap<(String, String), Arc<Pod>>>,
+    cache: Mutex<HashMap<(String, String), Arc<Pod>>>,
     /// Whether the static pods are known that there were at the start.
     files_read: watch::Sender<bool>,
 }
 
-impl Mirrors {
-    pub(crate) fn new(config: Arc<Config>, client: Client, node: Arc<NodeState>, pods: Arc<Pods>) -> Self {
-        let (known, files_read) = (Mutex::default(), watch::Sender::new(!config.has_machine()));
-        Self { config, client, node, pods, known, files_read }
+impl MirrorPods {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        client: Client,
+        node: Arc<NodeState>,
+        pods: Arc<PodManager>,
+    ) -> Self {
+        let (cache, files_read) = (Mutex::default(), watch::Sender::new(!config.has_machine()));
+        Self { config, client, node, pods, cache, files_read }
     }
 
     /// Waits until every static pod has its entry.
@@ -61,15 +66,15 @@ impl Mirrors {
     }
 
     /// Applies a change of the node's pods; whether it was about a mirror pod.
-    pub(crate) fn changed(self: &Arc<Self>, change: &Change<Pod>) -> bool {
+    pub(crate) fn handle_change(self: &Arc<Self>, change: &Change<Pod>) -> bool {
         let pod = change.object();
         if !is_mirror(pod) {
             return false;
         }
         let key = key(pod);
         match change {
-            Change::Deleted(_) => self.known.lock().remove(&key),
-            _ => self.known.lock().insert(key.clone(), Arc::clone(pod)),
+            Change::Deleted(_) => self.cache.lock().remove(&key),
+            _ => self.cache.lock().insert(key.clone(), Arc::clone(pod)),
         };
         match self.pods.find(&key.0, &key.1).filter(|entry| is_static(&entry.observed().pod)) {
             Some(entry) => self.pods.wake(&entry.id.uid),
@@ -85,7 +90,7 @@ impl Mirrors {
     /// The mirror pod of a static pod, made if need be.
     pub(crate) async fn ensure(&self, pod: &Pod) -> Result<Arc<Pod>, ApiError> {
         let key = key(pod);
-        let known = self.known.lock().get(&key).cloned();
+        let known = self.cache.lock().get(&key).cloned();
         match known {
             Some(known) if mirrors(&known, pod) => return Ok(known),
             Some(old) => self.delete(&old).await?,
@@ -93,15 +98,15 @@ impl Mirrors {
         }
         let mirror = mirror_of(pod, &self.config.node_name, &self.node.uid.borrow());
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.0);
-        let made = within(REQUEST_LIMIT, api.create(&PostParams::default(), &mirror)).await?;
-        let made = Arc::new(made);
-        self.known.lock().insert(key, Arc::clone(&made));
-        Ok(made)
+        let created = with_timeout(REQUEST_TIMEOUT, api.create(&PostParams::default(), &mirror)).await?;
+        let created = Arc::new(created);
+        self.cache.lock().insert(key, Arc::clone(&created));
+        Ok(created)
     }
 
     /// Deletes the mirror pod of a static pod that is gone.
     pub(crate) async fn remove(&self, pod: &Pod) {
-        let known = self.known.lock().get(&key(pod)).cloned();
+        let known = self.cache.lock().get(&key(pod)).cloned();
         if let Some(mirror) = known
             && let Err(error) = self.delete(&mirror).await
         {
@@ -129,10 +134,10 @@ impl Mirrors {
             preconditions: Some(Preconditions { uid: mirror.metadata.uid.clone(), resource_version: None }),
             ..DeleteParams::default()
         };
-        match within(REQUEST_LIMIT, api.delete(&name, &params)).await {
+        match with_timeout(REQUEST_TIMEOUT, api.delete(&name, &params)).await {
             // Gone, or another has the name by now.
             Err(error) if matches!(error.code(), Some(404 | 409)) => Ok(()),
-            answer => answer.map(drop),
+            result => result.map(drop),
         }
     }
 }
@@ -143,33 +148,31 @@ fn key(pod: &Pod) -> (String, String) {
 }
 
 /// Follows the directory of static pods, if there is to be one; never ends.
-pub(crate) async fn watch(config: &Config, pods: &Pods, mirrors: &Mirrors) {
+pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPods) {
     let Some(dir) = config.settings.static_pods.clone() else {
         mirrors.files_read.send_replace(true);
         return std::future::pending().await;
     };
     let mut running: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
-    let mut complaints: BTreeMap<String, String> = BTreeMap::new();
+    let mut logged: BTreeMap<String, String> = BTreeMap::new();
     loop {
         let (from, node) = (dir.clone(), config.node_name.clone());
         let read = tokio::task::spawn_blocking(move || read(&from, &node)).await;
-        let Ok(Manifests { pods: described, problems }) = read else { return };
-        for (file, problem) in
-            problems.iter().filter(|(file, problem)| complaints.get(*file) != Some(*problem))
-        {
+        let Ok(Manifests { pods: desired, problems }) = read else { return };
+        for (file, problem) in problems.iter().filter(|(file, problem)| logged.get(*file) != Some(*problem)) {
             tracing::warn!(%file, %problem, "a file is no static pod");
         }
-        complaints = problems;
-        for (uid, pod) in running.iter().filter(|(uid, _)| !described.contains_key(*uid)) {
+        logged = problems;
+        for (uid, pod) in running.iter().filter(|(uid, _)| !desired.contains_key(*uid)) {
             tracing::info!(%uid, "the file of a static pod is gone");
-            pods.changed(&Change::Deleted(Arc::clone(pod)), &mut HashMap::new());
+            pods.handle_change(&Change::Deleted(Arc::clone(pod)), &mut HashMap::new());
         }
-        running.retain(|uid, _| described.contains_key(uid));
-        for (uid, pod) in described {
+        running.retain(|uid, _| desired.contains_key(uid));
+        for (uid, pod) in desired {
             let (namespace, name) = key(&pod);
             // Where a file has changed, what it said before ends first.
             if !running.contains_key(&uid) && pods.find(&namespace, &name).is_none() {
-                pods.changed(&Change::Added(Arc::clone(&pod)), &mut HashMap::new());
+                pods.handle_change(&Change::Added(Arc::clone(&pod)), &mut HashMap::new());
                 running.insert(uid, pod);
             }
         }
@@ -239,7 +242,7 @@ fn read_pod(path: &Path, node: &str) -> Result<Pod, FileError> {
     }
     let text = fs::read_to_string(path)?;
     let manifest: Value = serde_saphyr::from_str(&text)?;
-    Ok(of_manifest(&manifest, node)?)
+    Ok(from_manifest(&manifest, node)?)
 }
 
 #[cfg(test)]

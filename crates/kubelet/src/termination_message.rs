@@ -52,7 +52,7 @@ pub(crate) fn mount(
 }
 
 /// What a container that has ended left to say; may be nothing.
-pub(crate) async fn of(
+pub(crate) async fn read(
     config: &Config,
     id: &PodId,
     container: &Container,
@@ -60,13 +60,13 @@ pub(crate) async fn of(
 ) -> String {
     let falls_back = container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
     let path = file(config, &id.uid, &record.name, record.attempt);
-    match read_end(&path) {
+    match read_tail(&path) {
         Ok(message) if !message.is_empty() => message,
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             format!("Error on reading termination log {}: {error}", path.display())
         }
         _ if falls_back && record.exit_code != 0 => {
-            end_of_log(id.log_dir(&config.log_dir).join(log_path(&record.name, record.attempt))).await
+            log_tail(id.log_dir(&config.log_dir).join(log_path(&record.name, record.attempt))).await
         }
         _ => String::new(),
     }
@@ -77,7 +77,7 @@ pub(crate) fn file(config: &Config, uid: &str, container: &str, attempt: u32) ->
     config.pod_dir(uid).join(format!("last-words-{container}.{attempt}"))
 }
 
-fn read_end(path: &Path) -> io::Result<String> {
+fn read_tail(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(MESSAGE_BYTES_MAX)))?;
@@ -86,7 +86,7 @@ fn read_end(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-async fn end_of_log(path: PathBuf) -> String {
+async fn log_tail(path: PathBuf) -> String {
     let (sink, mut chunks) = mpsc::channel(1);
     let options = LogOptions { tail_lines: Some(LOG_LINES_MAX), ..LogOptions::default() };
     let copying = copy(LogSource { path, running: || false }, options, sink);
@@ -151,10 +151,10 @@ mod tests {
         for (container, code, expected) in
             [(&plain, 1, ""), (&falls_back, 0, ""), (&falls_back, 1, "it broke\n")]
         {
-            assert_eq!(of(&config, &id, container, &ended(code)).await, expected, "{code}");
+            assert_eq!(read(&config, &id, container, &ended(code)).await, expected, "{code}");
         }
         fs::write(&mount.host_path, "x".repeat(5000) + "done").unwrap();
-        let message = of(&config, &id, &falls_back, &ended(1)).await;
+        let message = read(&config, &id, &falls_back, &ended(1)).await;
         assert!(message.len() == 4096 && message.ends_with("xdone"));
     }
 }

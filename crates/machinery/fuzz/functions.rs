@@ -10,7 +10,7 @@ use coracle_api::schema::{self, Schema};
 use coracle_api::selector::{FieldSelector, LabelSelector};
 use coracle_api::{Gvk, Resource, meta, resource};
 use coracle_machinery::decode::{self, FieldValidation, Format};
-use coracle_machinery::managed::{self, Reset, Writer};
+use coracle_machinery::managed::{self, ResetFields, Writer};
 use coracle_machinery::paging::Continue;
 use coracle_machinery::{cel, defaults, kinds, patch, protobuf};
 use jiff::Timestamp;
@@ -51,7 +51,7 @@ pub fn expression(data: &[u8]) {
         return;
     };
     let known = [("self", cel::Type::Dyn), ("request", cel::request_type())];
-    let Ok(program) = cel::Program::compile_binding(source, &known) else { return };
+    let Ok(program) = cel::Program::compile_with_bind(source, &known) else { return };
     let _ = program.estimate(&[]);
     let values = [("self", cel::dynamic(&object)), ("request", cel::dynamic(&json!({})))];
     let _ = program.evaluate(&values, &[("self", &object)], &mut cel::Budget::default());
@@ -82,7 +82,7 @@ pub fn strategic_patch(data: &[u8]) {
     let Some((object, kind, patch)) = object_and_rest(data) else { return };
     let Ok((patch, _)) = patch::parse(patch) else { return };
     let Ok(once) = patch::strategic(&object, patch.clone(), kind.schema) else { return };
-    if contradicts(&patch, Some(kind.schema)) {
+    if is_contradictory(&patch, Some(kind.schema)) {
         return;
     }
     let Ok(again) = patch::strategic(&once, patch.clone(), kind.schema) else { return };
@@ -91,7 +91,7 @@ pub fn strategic_patch(data: &[u8]) {
     assert_eq!(bare(&again), bare(&once), "a second time, {patch} does more");
 }
 
-fn contradicts(patch: &Value, schema: Option<&Schema>) -> bool {
+fn is_contradictory(patch: &Value, schema: Option<&Schema>) -> bool {
     let deleted = |(name, gone): (&String, &Value)| {
         let wanted = name.strip_prefix("$deleteFromPrimitiveList/").and_then(|name| patch.get(name));
         let (wanted, gone) = (wanted.and_then(Value::as_array), gone.as_array());
@@ -106,9 +106,9 @@ fn contradicts(patch: &Value, schema: Option<&Schema>) -> bool {
     match patch {
         Value::Object(map) => {
             map.iter().any(|one| deleted(one) || repeated(one))
-                || map.iter().any(|(name, value)| contradicts(value, schema.and_then(|s| s.child(name))))
+                || map.iter().any(|(name, value)| is_contradictory(value, schema.and_then(|s| s.child(name))))
         }
-        Value::Array(items) => items.iter().any(|item| contradicts(item, schema.and_then(Schema::item))),
+        Value::Array(items) => items.iter().any(|item| is_contradictory(item, schema.and_then(Schema::item))),
         _ => false,
     }
 }
@@ -126,26 +126,26 @@ pub fn difference(data: &[u8]) {
 /// is the object; doing it again changes nothing; managers own fields that are there.
 pub fn apply(data: &[u8]) {
     let Some((one, two, kind)) = pair(data) else { return };
-    let apply = |live: Option<&Value>, stated: &Value, manager: &str| {
+    let apply = |live: Option<&Value>, applied: &Value, manager: &str| {
         let writer = kind.writer(manager);
-        let mut object = managed::apply(live, stated, kind.schema, &kind.gvk, &writer, true).ok()?;
-        kind.settle(&mut object)?;
+        let mut object = managed::apply(live, applied, kind.schema, &kind.gvk, &writer, true).ok()?;
+        kind.normalize(&mut object)?;
         Some(object)
     };
     let Some(first) = apply(None, &one, "one") else { return };
     assert_eq!(without_managers(&first), one, "an application is the object");
-    describes(&first, &kind);
+    assert_owned_fields_exist(&first, &kind);
     assert_eq!(apply(Some(&first), &one, "one").as_ref(), Some(&first), "a second application");
     let Some(second) = apply(Some(&first), &two, "two") else { return };
-    describes(&second, &kind);
+    assert_owned_fields_exist(&second, &kind);
     if let Some(again) = apply(Some(&second), &two, "two") {
         assert_eq!(again, second, "a second application over others");
     }
     let Some(third) = apply(Some(&second), &one, "one") else { return };
-    describes(&third, &kind);
+    assert_owned_fields_exist(&third, &kind);
     let mut written = two;
     managed::update(Some(&third), &mut written, kind.schema, &kind.writer("three"));
-    describes(&written, &kind);
+    assert_owned_fields_exist(&written, &kind);
 }
 
 /// A label selector and a field selector: their text means the same again.
@@ -210,13 +210,13 @@ impl Kind {
             manager,
             api_version: &self.api_version,
             subresource: "",
-            reset: Reset::of(group, plural, "", has_status),
+            reset: ResetFields::for_resource(group, plural, "", has_status),
             now: Timestamp::UNIX_EPOCH,
         }
     }
 
     /// Brings an object into the form that is stored, as the server does after a patch.
-    fn settle(&self, object: &mut Value) -> Option<()> {
+    fn normalize(&self, object: &mut Value) -> Option<()> {
         let managers = object.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
         decode::merged(object, self.schema).ok()?;
         if let Some(managers) = managers {
@@ -231,7 +231,7 @@ impl Kind {
         assert_eq!(again.map(|again| again.value).as_ref(), Ok(&value), "what was accepted is not accepted");
         let mut object = value;
         meta::set_type(&mut object, &self.api_version, &self.gvk.kind);
-        if let Ok(sealed) = protobuf::seal(&object) {
+        if let Ok(sealed) = protobuf::encode_object(&object) {
             let again = decode::object(&sealed, Format::Protobuf, self.schema, FieldValidation::Ignore);
             assert_eq!(again.map(|again| again.value).as_ref(), Ok(&object), "protobuf lost something");
         }
@@ -285,7 +285,7 @@ fn without_managers(object: &Value) -> Value {
 }
 
 /// Checks that every field that has an owner is there.
-fn describes(object: &Value, kind: &Kind) {
+fn assert_owned_fields_exist(object: &Value, kind: &Kind) {
     let mut object = object.clone();
     managed::parse_fields_v1(&mut object);
     let entries = object.pointer("/metadata/managedFields").and_then(Value::as_array);
@@ -294,11 +294,11 @@ fn describes(object: &Value, kind: &Kind) {
             entry["fieldsV1"].as_object().is_some_and(|fields| !fields.is_empty()),
             "{entry} says nothing"
         );
-        exists(&entry["fieldsV1"], &object, Some(kind.schema), &mut String::new());
+        assert_fields_exist(&entry["fieldsV1"], &object, Some(kind.schema), &mut String::new());
     }
 }
 
-fn exists(fields: &Value, value: &Value, schema: Option<&Schema>, path: &mut String) {
+fn assert_fields_exist(fields: &Value, value: &Value, schema: Option<&Schema>, path: &mut String) {
     for (element, below) in fields.as_object().into_iter().flatten().filter(|(element, _)| *element != ".") {
         let (form, text) = element.split_once(':').expect("a form");
         let found = match form {
@@ -335,7 +335,7 @@ fn exists(fields: &Value, value: &Value, schema: Option<&Schema>, path: &mut Str
         let found = found.unwrap_or_else(|| panic!("{path} has an owner and is not there: {value}"));
         let child =
             if form == "f" { schema.and_then(|s| s.child(text)) } else { schema.and_then(Schema::item) };
-        exists(below, found, child, path);
+        assert_fields_exist(below, found, child, path);
         path.truncate(length);
     }
 }

@@ -14,7 +14,7 @@ pub(crate) const IMMUTABLE: &str = "field is immutable";
 const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 /// How often a fault is told that shows a whole list, or what is as large. One for each of a hundred
 /// thousand items would fill the memory with copies of them all.
-pub(crate) const WHOLE_TOLD_MAX: usize = 16;
+pub(crate) const LARGE_ERRORS_MAX: usize = 16;
 /// The shortest and the longest life of a token, in seconds.
 const TOKEN_S_MIN: i64 = 600;
 const TOKEN_S_MAX: i64 = 1 << 32;
@@ -36,7 +36,7 @@ pub(crate) fn one_of(
 }
 
 /// The text `object[name]` must be there and be one of `allowed`.
-pub(crate) fn enumerated(
+pub(crate) fn required_one_of(
     object: &Value,
     name: &str,
     allowed: &[&str],
@@ -77,13 +77,13 @@ pub(crate) fn positive(object: &Value, name: &str, path: &FieldPath<'_>, errors:
 fn at_least(
     object: &Value,
     name: &str,
-    least: i64,
-    why: &str,
+    min: i64,
+    message: &str,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    if let Some(value) = int(object, name).filter(|v| *v < least) {
-        errors.push(FieldError::invalid(path.child(name), value, why));
+    if let Some(value) = int(object, name).filter(|v| *v < min) {
+        errors.push(FieldError::invalid(path.child(name), value, message));
     }
 }
 
@@ -96,9 +96,14 @@ pub(crate) fn immutable(new: &Value, old: &Value, path: &str, errors: &mut Field
 }
 
 /// Every message of a check of a text becomes an error.
-pub(crate) fn all(value: &str, messages: Vec<String>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    for why in messages {
-        errors.push(FieldError::invalid(path, value, why));
+pub(crate) fn report_invalid(
+    value: &str,
+    messages: Vec<String>,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
+    for message in messages {
+        errors.push(FieldError::invalid(path, value, message));
     }
 }
 
@@ -107,26 +112,26 @@ pub(crate) fn all(value: &str, messages: Vec<String>, path: &FieldPath<'_>, erro
 pub(crate) fn endpoint_ip(ip: &str, endpoint: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let is_loopback = names::parse_ip(ip).is_some_and(|ip| ip.to_canonical().is_loopback());
     if !is_loopback || text(endpoint, "targetRef.kind") != "Pod" {
-        all(ip, names::ordinary_ip(ip), path, errors);
+        report_invalid(ip, names::non_special_ip(ip), path, errors);
     }
 }
 
 /// An IP address must be valid, unless it was there before.
-pub(crate) fn ip(ip: &str, kept: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    if !kept.contains(ip) {
-        all(ip, names::ip(ip), path, errors);
+pub(crate) fn ip(ip: &str, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if !existing.contains(ip) {
+        report_invalid(ip, names::ip(ip), path, errors);
     }
 }
 
 /// A range of addresses must be valid, unless it was there before.
-pub(crate) fn range(cidr: &str, kept: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    if !kept.contains(cidr) {
-        all(cidr, names::cidr(cidr), path, errors);
+pub(crate) fn cidr(cidr: &str, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if !existing.contains(cidr) {
+        report_invalid(cidr, names::cidr(cidr), path, errors);
     }
 }
 
 /// The name of a host may not be an address.
-pub(crate) fn not_an_address(host: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(crate) fn not_an_ip(host: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if names::parse_ip(host).is_some() {
         errors.push(FieldError::invalid(path, host, "must be a DNS name, not an IP address"));
     }
@@ -134,15 +139,15 @@ pub(crate) fn not_an_address(host: &str, path: &FieldPath<'_>, errors: &mut Fiel
 
 /// A port number must be valid.
 pub(crate) fn port(value: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    for why in names::port_number(value) {
-        errors.push(FieldError::invalid(path, value, why));
+    for message in names::port_number(value) {
+        errors.push(FieldError::invalid(path, value, message));
     }
 }
 
 /// A port by number or name must be valid; an absent one is an error.
 pub(crate) fn port_or_name(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match value {
-        Value::String(name) => all(name, names::port_name(name), path, errors),
+        Value::String(name) => report_invalid(name, names::port_name(name), path, errors),
         other => port(other.as_i64().unwrap_or_default(), path, errors),
     }
 }
@@ -150,7 +155,7 @@ pub(crate) fn port_or_name(value: &Value, path: &FieldPath<'_>, errors: &mut Fie
 /// A count or a percentage: a number that is not negative, or text such as `25%`.
 pub(crate) fn count_or_percent(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match value {
-        Value::String(share) => all(share, names::percent(share), path, errors),
+        Value::String(percent) => report_invalid(percent, names::percent(percent), path, errors),
         other => {
             if let Some(count) = other.as_i64().filter(|n| *n < 0) {
                 errors.push(FieldError::invalid(path, count, NOT_NEGATIVE));
@@ -186,28 +191,28 @@ pub(crate) fn unreserved_path(target: &str, path: &FieldPath<'_>, errors: &mut F
 /// The permissions `object[name]`, if they are there, must be those of a file.
 pub(crate) fn file_mode(object: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(mode) = int(object, name).filter(|m| !(0..=0o777).contains(m)) {
-        let why = "must be a number between 0 and 0777 (octal), both inclusive";
-        errors.push(FieldError::invalid(path.child(name), mode, why));
+        let message = "must be a number between 0 and 0777 (octal), both inclusive";
+        errors.push(FieldError::invalid(path.child(name), mode, message));
     }
 }
 
 /// The user or group `object[name]`, if it is there, must be one that a kernel knows.
 pub(crate) fn user_or_group(object: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(id) = int(object, name) {
-        for why in names::in_range(id, 0, i64::from(i32::MAX)) {
-            errors.push(FieldError::invalid(path.child(name), id, why));
+        for message in names::in_range(id, 0, i64::from(i32::MAX)) {
+            errors.push(FieldError::invalid(path.child(name), id, message));
         }
     }
 }
 
 /// A token must live neither too short nor too long.
-pub(crate) fn token_life(seconds: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let why = match seconds {
+pub(crate) fn token_lifetime(seconds: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let message = match seconds {
         ..TOKEN_S_MIN => "may not specify a duration less than 10 minutes",
         TOKEN_S_MIN..=TOKEN_S_MAX => return,
         _ => "may not specify a duration larger than 2^32 seconds",
     };
-    errors.push(FieldError::invalid(path, seconds, why));
+    errors.push(FieldError::invalid(path, seconds, message));
 }
 
 /// A quantity must not be negative. Answers it, if it is one.
@@ -220,7 +225,7 @@ pub(crate) fn quantity(value: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
 }
 
 /// A count, or how many percent; what is neither is none.
-pub(crate) fn share(value: &Value) -> i64 {
+pub(crate) fn int_or_percent(value: &Value) -> i64 {
     match value {
         Value::String(text) => text.strip_suffix('%').unwrap_or(text).parse().unwrap_or_default(),
         other => other.as_i64().unwrap_or_default(),
@@ -228,7 +233,7 @@ pub(crate) fn share(value: &Value) -> i64 {
 }
 
 /// The places of keys that were there before, in order.
-pub(crate) fn repeated<K: Eq + Hash>(keys: impl IntoIterator<Item = K>) -> Vec<usize> {
+pub(crate) fn duplicate_indices<K: Eq + Hash>(keys: impl IntoIterator<Item = K>) -> Vec<usize> {
     let mut seen = HashSet::new();
     keys.into_iter().enumerate().filter_map(|(i, key)| (!seen.insert(key)).then_some(i)).collect()
 }

@@ -9,17 +9,19 @@ use serde_json::{Map, Value};
 /// Gives absent fields of `value` their defaults, at every depth.
 pub fn apply(value: &mut Value, schema: &Schema) {
     match (schema.ty, value) {
-        (Type::Object, Value::Object(map)) => object(map, schema),
+        (Type::Object, Value::Object(map)) => apply_to_object(map, schema),
         (Type::Array, Value::Array(items)) => {
-            if let Some(of) = schema.item().filter(|of| matches!(of.ty, Type::Object | Type::Array)) {
-                items.iter_mut().for_each(|item| apply(item, of));
+            if let Some(item_schema) =
+                schema.item().filter(|item_schema| matches!(item_schema.ty, Type::Object | Type::Array))
+            {
+                items.iter_mut().for_each(|item| apply(item, item_schema));
             }
         }
         _ => {}
     }
 }
 
-fn object(map: &mut Map<String, Value>, schema: &Schema) {
+fn apply_to_object(map: &mut Map<String, Value>, schema: &Schema) {
     if schema.has_defaults {
         for field in &schema.fields {
             let Some(default) = &field.node.default else { continue };
@@ -40,7 +42,7 @@ fn object(map: &mut Map<String, Value>, schema: &Schema) {
 }
 
 /// Makes the field `name` of an object what an absent one becomes.
-pub(crate) fn renew(object: &mut Value, name: &str, schema: &Schema) {
+pub(crate) fn reset_field(object: &mut Value, name: &str, schema: &Schema) {
     let Some(object) = object.as_object_mut() else { return };
     object.remove(name);
     let Some(field) = schema.field(name) else { return };
@@ -53,10 +55,10 @@ pub(crate) fn renew(object: &mut Value, name: &str, schema: &Schema) {
 
 /// Makes an empty list `null` where that is what an absent one becomes. Go does not tell the two apart in
 /// what it has stored, but it does in what clients write, so that this comes after their fields are tracked.
-pub(crate) fn forget_empty_lists(value: &mut Value, schema: &Schema) {
+pub(crate) fn nullify_empty_lists(value: &mut Value, schema: &Schema) {
     // Few objects have one, and it takes no schema to find that out.
     if !schema.from_crd && has_empty_list(value) {
-        forget(value, schema);
+        nullify(value, schema);
     }
 }
 
@@ -68,7 +70,7 @@ fn has_empty_list(value: &Value) -> bool {
     }
 }
 
-fn forget(value: &mut Value, schema: &Schema) {
+fn nullify(value: &mut Value, schema: &Schema) {
     match value {
         Value::Object(map) => {
             for (name, value) in map.iter_mut().filter(|(_, v)| v.is_object() || v.is_array()) {
@@ -76,13 +78,15 @@ fn forget(value: &mut Value, schema: &Schema) {
                 if default.is_some_and(Value::is_null) && value.as_array().is_some_and(Vec::is_empty) {
                     *value = Value::Null;
                 } else if let Some(child) = schema.child(name) {
-                    forget(value, child);
+                    nullify(value, child);
                 }
             }
         }
         Value::Array(items) => {
-            if let Some(of) = schema.item().filter(|of| matches!(of.ty, Type::Object | Type::Array)) {
-                items.iter_mut().for_each(|item| forget(item, of));
+            if let Some(item_schema) =
+                schema.item().filter(|item_schema| matches!(item_schema.ty, Type::Object | Type::Array))
+            {
+                items.iter_mut().for_each(|item| nullify(item, item_schema));
             }
         }
         _ => {}
@@ -126,7 +130,7 @@ mod tests {
         let renewed = |definition: &str| {
             let schema = schema::builtin(&format!("io.k8s.api.{definition}")).unwrap();
             let mut object = json!({"status": {"phase": "Running", "more": 1}, "spec": 1});
-            renew(&mut object, "status", schema);
+            reset_field(&mut object, "status", schema);
             object
         };
         assert_eq!(renewed("core.v1.Pod"), json!({"status": {"phase": "Pending"}, "spec": 1}));
@@ -159,7 +163,7 @@ mod tests {
         ];
         for (definition, mut object, stored) in rows {
             let schema = schema::builtin(&format!("io.k8s.api.{definition}")).unwrap();
-            forget_empty_lists(&mut object, schema);
+            nullify_empty_lists(&mut object, schema);
             assert_eq!(object, stored, "{definition}");
         }
     }

@@ -19,22 +19,22 @@ const UNKNOWN_MAX: usize = 100;
 /// Objects that the lists of a built-in kind may hold in all; a body with more is refused. Each may break a
 /// few rules, and all are told: a body of the size that is allowed has room for a million empty ones, and
 /// no real object has a tenth of these.
-const LISTED_MAX: usize = 100_000;
+const LIST_OBJECTS_MAX: usize = 100_000;
 /// How the definition of a schema in a CustomResourceDefinition ends.
-const KEYWORDS: &str = ".JSONSchemaProps";
+const SCHEMA_PROPS_SUFFIX: &str = ".JSONSchemaProps";
 
 /// Fits `value` to `schema`. Answers the unknown fields that were removed, or the first value
 /// that does not fit, in the words of Go's decoder.
 pub(crate) fn fit(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
     if schema.from_crd {
-        whole_numbers(value);
+        normalize_numbers(value);
     }
-    let mut walk = Walk { unknown: Vec::new(), listed: 0 };
-    let place = ValueContext { path: FieldPath::ROOT, owner: schema };
-    walk.value(value, schema, &place)?;
+    let mut walk = Walk { unknown: Vec::new(), list_objects: 0 };
+    let context = ValueContext { path: FieldPath::ROOT, owner: schema };
+    walk.value(value, schema, &context)?;
     if schema.from_crd {
         // Kubernetes reads the metadata first, and then prunes.
-        let is_other = |told: &str| !told.starts_with("unknown field \"metadata.");
+        let is_other = |message: &str| !message.starts_with("unknown field \"metadata.");
         walk.unknown.sort_by(|a, b| (is_other(a), a).cmp(&(is_other(b), b)));
     }
     Ok(walk.unknown)
@@ -44,10 +44,10 @@ pub(crate) fn fit(value: &mut Value, schema: &Schema) -> Result<Vec<String>, Str
 const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// Takes the fraction from numbers that have an empty one, as Go writes them.
-pub fn whole_numbers(value: &mut Value) {
+pub fn normalize_numbers(value: &mut Value) {
     match value {
-        Value::Object(members) => members.values_mut().for_each(whole_numbers),
-        Value::Array(items) => items.iter_mut().for_each(whole_numbers),
+        Value::Object(members) => members.values_mut().for_each(normalize_numbers),
+        Value::Array(items) => items.iter_mut().for_each(normalize_numbers),
         Value::Number(number) if number.is_f64() => {
             if let Some(whole) = exact_integer(number) {
                 *value = whole.into();
@@ -79,7 +79,7 @@ pub(crate) fn go_name(value: &Value) -> &'static str {
 struct Walk {
     unknown: Vec<String>,
     /// Objects in lists so far.
-    listed: usize,
+    list_objects: usize,
 }
 
 /// Where a value is, and the struct whose field it is (Go's messages name both).
@@ -89,7 +89,7 @@ struct ValueContext<'a> {
 }
 
 impl ValueContext<'_> {
-    fn refuse(&self, value: &Value, schema: &Schema) -> String {
+    fn type_error(&self, value: &Value, schema: &Schema) -> String {
         let number = match value {
             Value::Number(n) if matches!(schema.ty, Type::Integer | Type::Number) => format!(" {n}"),
             _ => String::new(),
@@ -106,15 +106,20 @@ impl ValueContext<'_> {
 }
 
 impl Walk {
-    fn value(&mut self, value: &mut Value, schema: &Schema, place: &ValueContext<'_>) -> Result<(), String> {
+    fn value(
+        &mut self,
+        value: &mut Value,
+        schema: &Schema,
+        context: &ValueContext<'_>,
+    ) -> Result<(), String> {
         match (schema.ty, &mut *value) {
             (Type::Any, _) => return Ok(()),
             (_, Value::Null) => return Ok(()),
-            (Type::Object, Value::Object(map)) => return self.object(map, schema, place),
-            (Type::Array, Value::Array(items)) => return self.array(items, schema, place),
-            (Type::String, Value::String(text)) => return string(text, schema),
+            (Type::Object, Value::Object(map)) => return self.object(map, schema, context),
+            (Type::Array, Value::Array(items)) => return self.array(items, schema, context),
+            (Type::String, Value::String(text)) => return check_string_format(text, schema),
             (Type::String, Value::Array(items)) if schema.format == Format::Byte && !schema.from_crd => {
-                if let Some(bytes) = listed_bytes(items) {
+                if let Some(bytes) = bytes_from_array(items) {
                     *value = Value::String(STANDARD.encode(bytes));
                     return Ok(());
                 }
@@ -138,28 +143,28 @@ impl Walk {
             _ => {}
         }
         // What a custom resource's values must be is a matter of validation, with all errors told.
-        if schema.from_crd { Ok(()) } else { Err(place.refuse(value, schema)) }
+        if schema.from_crd { Ok(()) } else { Err(context.type_error(value, schema)) }
     }
 
     fn array(
         &mut self,
         items: &mut [Value],
         schema: &Schema,
-        place: &ValueContext<'_>,
+        context: &ValueContext<'_>,
     ) -> Result<(), String> {
-        let Some(of) = schema.item() else { return Ok(()) };
-        if of.ty == Type::Object && !of.from_crd {
-            self.listed += items.len();
-            if self.listed > LISTED_MAX {
-                return Err(format!("there are more than {LISTED_MAX} objects in its lists"));
+        let Some(child) = schema.item() else { return Ok(()) };
+        if child.ty == Type::Object && !child.from_crd {
+            self.list_objects += items.len();
+            if self.list_objects > LIST_OBJECTS_MAX {
+                return Err(format!("there are more than {LIST_OBJECTS_MAX} objects in its lists"));
             }
         }
         for (i, item) in items.iter_mut().enumerate() {
-            if item.is_null() && !of.from_crd {
-                *item = zero(of);
+            if item.is_null() && !child.from_crd {
+                *item = zero(child);
             }
-            let place = ValueContext { path: place.path.index(i), owner: place.owner };
-            self.value(item, of, &place)?;
+            let context = ValueContext { path: context.path.index(i), owner: context.owner };
+            self.value(item, child, &context)?;
         }
         Ok(())
     }
@@ -168,22 +173,22 @@ impl Walk {
         &mut self,
         map: &mut Map<String, Value>,
         schema: &Schema,
-        place: &ValueContext<'_>,
+        context: &ValueContext<'_>,
     ) -> Result<(), String> {
-        let owner = if schema.definition.is_empty() { place.owner } else { schema };
+        let owner = if schema.definition.is_empty() { context.owner } else { schema };
         if schema.is_map() {
-            return self.entries(map, schema, place);
+            return self.entries(map, schema, context);
         }
-        let has_schemas = schema.definition.ends_with(KEYWORDS);
+        let has_schemas = schema.definition.ends_with(SCHEMA_PROPS_SUFFIX);
         let mut drop: Vec<String> = Vec::new();
         for (name, value) in map.iter_mut() {
-            let path = place.path.child(name);
+            let path = context.path.child(name);
             if let Some(field) = schema.field(name) {
                 self.value(value, field.schema(), &ValueContext { path, owner })?;
                 if has_schemas {
-                    schema_apart(name, value, schema)?;
+                    fit_schema_union(name, value, schema)?;
                 }
-                if means_nothing(value, field) {
+                if is_omitted(value, field) {
                     drop.push(name.clone());
                 }
             } else if let Some(additional) = &schema.additional {
@@ -206,18 +211,18 @@ impl Walk {
         &mut self,
         map: &mut Map<String, Value>,
         schema: &Schema,
-        place: &ValueContext<'_>,
+        context: &ValueContext<'_>,
     ) -> Result<(), String> {
-        let Some(of) = schema.additional.as_ref().map(coracle_api::schema::Node::schema) else {
+        let Some(child) = schema.additional.as_ref().map(coracle_api::schema::Node::schema) else {
             return Ok(());
         };
         for (key, value) in map.iter_mut() {
-            if value.is_null() && !of.from_crd {
-                *value = zero(of);
+            if value.is_null() && !child.from_crd {
+                *value = zero(child);
             }
-            self.value(value, of, &ValueContext { path: place.path.key(key), owner: place.owner })?;
-            if of.ty == Type::Quantity {
-                coarsen(value);
+            self.value(value, child, &ValueContext { path: context.path.key(key), owner: context.owner })?;
+            if child.ty == Type::Quantity {
+                round_to_milli(value);
             }
         }
         Ok(())
@@ -226,13 +231,13 @@ impl Walk {
 
 /// Where a schema or something else may stand, Go reads it with a decoder of its own: what that finds wrong
 /// has no path, and unknown fields go without a word.
-fn schema_apart(name: &str, value: &mut Value, keywords: &Schema) -> Result<(), String> {
+fn fit_schema_union(name: &str, value: &mut Value, schema_props: &Schema) -> Result<(), String> {
     match (name, value) {
         ("items", Value::Array(schemas)) => {
-            schemas.iter_mut().try_for_each(|schema| fit(schema, keywords).map(drop))
+            schemas.iter_mut().try_for_each(|schema| fit(schema, schema_props).map(drop))
         }
         ("items" | "additionalProperties" | "additionalItems", schema @ Value::Object(_)) => {
-            fit(schema, keywords).map(drop)
+            fit(schema, schema_props).map(drop)
         }
         ("additionalProperties" | "additionalItems", other) if !other.is_null() && !other.is_boolean() => {
             Err("boolean or JSON schema expected".to_owned())
@@ -242,7 +247,7 @@ fn schema_apart(name: &str, value: &mut Value, keywords: &Schema) -> Result<(), 
 }
 
 /// The bytes that a list of numbers is, which Go takes as well as their base64.
-fn listed_bytes(items: &[Value]) -> Option<Vec<u8>> {
+fn bytes_from_array(items: &[Value]) -> Option<Vec<u8>> {
     let byte = |item: &Value| if item.is_null() { Some(0) } else { u8::try_from(item.as_u64()?).ok() };
     items.iter().map(byte).collect()
 }
@@ -252,12 +257,12 @@ fn is_int32(number: &Number) -> bool {
 }
 
 /// Amounts of resources are kept to the thousandth.
-fn coarsen(amount: &mut Value) {
+fn round_to_milli(amount: &mut Value) {
     let may_be_fine = |text: &&str| text.ends_with(['n', 'u']) || text.contains(['.', '-']);
     if let Some(Ok(given)) = amount.as_str().filter(may_be_fine).map(str::parse::<Quantity>)
-        && given.in_thousandths() != given
+        && given.round_up_to_milli() != given
     {
-        *amount = Value::String(given.in_thousandths().to_string());
+        *amount = Value::String(given.round_up_to_milli().to_string());
     }
 }
 
@@ -268,13 +273,13 @@ pub(crate) fn drop_nulls(value: &mut Value, schema: &Schema) {
         Value::Object(members) => members.retain(|name, member| {
             let field = schema.field(name).map(|field| &field.node);
             let Some(node) = field.or(schema.additional.as_ref()) else { return true };
-            let of = node.schema();
-            drop_nulls(member, of);
-            !member.is_null() || !of.from_crd || of.nullable || node.default.is_some()
+            let child = node.schema();
+            drop_nulls(member, child);
+            !member.is_null() || !child.from_crd || child.nullable || node.default.is_some()
         }),
         Value::Array(items) => {
-            if let Some(of) = schema.item() {
-                items.iter_mut().for_each(|item| drop_nulls(item, of));
+            if let Some(child) = schema.item() {
+                items.iter_mut().for_each(|item| drop_nulls(item, child));
             }
         }
         _ => {}
@@ -296,7 +301,7 @@ fn zero(schema: &Schema) -> Value {
 
 /// Whether a field's value is one that Go does not write. Custom resources keep what they are
 /// given: only Go structs have zero values.
-fn means_nothing(value: &Value, field: &Field) -> bool {
+fn is_omitted(value: &Value, field: &Field) -> bool {
     let schema = field.schema();
     if schema.from_crd {
         return false;
@@ -321,7 +326,7 @@ fn is_micro_time(text: &str) -> bool {
     time::parse(text).is_some() && text.as_bytes().get(MICRO_AT) == Some(&b'.') && count == 6
 }
 
-fn string(text: &str, schema: &Schema) -> Result<(), String> {
+fn check_string_format(text: &str, schema: &Schema) -> Result<(), String> {
     match schema.format {
         Format::Time if !schema.from_crd && time::parse(text).is_none() => {
             let layout = "2006-01-02T15:04:05Z07:00";
@@ -329,11 +334,11 @@ fn string(text: &str, schema: &Schema) -> Result<(), String> {
         }
         Format::MicroTime if !schema.from_crd && !is_micro_time(text) => {
             let layout = "2006-01-02T15:04:05.000000Z07:00";
-            let (unread, wanted) = match (time::parse(text), text.get(MICRO_AT..)) {
+            let (unread, expected) = match (time::parse(text), text.get(MICRO_AT..)) {
                 (Some(_), Some(rest)) => (rest, ".000000"),
                 _ => (text, "2006"),
             };
-            Err(format!("parsing time {text:?} as {layout:?}: cannot parse {unread:?} as {wanted:?}"))
+            Err(format!("parsing time {text:?} as {layout:?}: cannot parse {unread:?} as {expected:?}"))
         }
         Format::Byte if !schema.from_crd => match STANDARD.decode(text) {
             Ok(_) => Ok(()),

@@ -7,19 +7,19 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, Resource, meta, names};
 use serde_json::Value;
 
 use crate::check::{self, IMMUTABLE};
-use crate::view::{at, entries, flag, has, keep, list, text};
+use crate::view::{at, entries, flag, has, list, restore_field, text};
 
 /// Bytes that all annotations of an object may have, keys and values together.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 static METADATA: FieldPath<'static> = FieldPath::new("metadata");
 /// Fields that the server sets and clients do not.
-const OWNED: [&str; 6] =
+const SERVER_SET: [&str; 6] =
     ["creationTimestamp", "deletionGracePeriodSeconds", "deletionTimestamp", "generation", "selfLink", "uid"];
 
 /// Removes from a new object what the server sets.
 pub(crate) fn reset(object: &mut Value) {
     if let Some(metadata) = meta::metadata_mut(object) {
-        for name in OWNED {
+        for name in SERVER_SET {
             metadata.remove(name);
         }
         metadata.remove("managedFields");
@@ -33,7 +33,7 @@ pub(crate) fn restore(new: &mut Value, old: &Value) {
         return;
     }
     let (Some(metadata), stored) = (new.get_mut("metadata"), at(old, "metadata")) else { return };
-    for name in OWNED {
+    for name in SERVER_SET {
         let stays = match name {
             "uid" => !text(metadata, name).is_empty(),
             "deletionTimestamp" => !has(stored, name),
@@ -41,7 +41,7 @@ pub(crate) fn restore(new: &mut Value, old: &Value) {
             _ => false,
         };
         if !stays {
-            keep(metadata, stored, name);
+            restore_field(metadata, stored, name);
         }
     }
     if let Some(metadata) = metadata.as_object_mut() {
@@ -64,7 +64,12 @@ pub(crate) fn validate(
             errors.push(FieldError::forbidden(METADATA.child("namespace"), "not allowed on this type"))
         }
         (true, false) => {
-            check::all(namespace, names::dns1123_label(namespace), &METADATA.child("namespace"), errors);
+            check::report_invalid(
+                namespace,
+                names::dns1123_label(namespace),
+                &METADATA.child("namespace"),
+                errors,
+            );
         }
         (false, true) => {}
     }
@@ -81,12 +86,12 @@ pub(crate) fn validate_name(
     let (name, prefix) = (meta::name(object), meta::generate_name(object));
     if !prefix.is_empty() {
         let masked = prefix.strip_suffix('-').map_or_else(|| prefix.to_owned(), |p| format!("{p}a"));
-        check::all(prefix, name_errors(&masked), &METADATA.child("generateName"), errors);
+        check::report_invalid(prefix, name_errors(&masked), &METADATA.child("generateName"), errors);
     }
     if name.is_empty() {
         errors.push(FieldError::required(METADATA.child("name"), "name or generateName is required"));
     } else {
-        check::all(name, name_errors(name), &METADATA.child("name"), errors);
+        check::report_invalid(name, name_errors(name), &METADATA.child("name"), errors);
     }
 }
 
@@ -101,10 +106,10 @@ pub(crate) fn validate_embedded(object: &Value, errors: &mut FieldErrors) {
         ("name", names::path_segment),
         ("namespace", names::dns1123_label),
     ];
-    for (name, wrong) in rules {
+    for (name, rule) in rules {
         let value = text(at(object, "metadata"), name);
         if !value.is_empty() {
-            check::all(value, wrong(value), &METADATA.child(name), errors);
+            check::report_invalid(value, rule(value), &METADATA.child(name), errors);
         }
     }
     common(object, errors);
@@ -118,11 +123,11 @@ pub(crate) fn validate_update(resource: &Resource, new: &Value, old: &Value, err
         let stored: HashSet<&str> = meta::finalizers(old).into_iter().collect();
         let added: Vec<&str> = meta::finalizers(new).into_iter().filter(|f| !stored.contains(f)).collect();
         if !added.is_empty() {
-            let why = format!(
+            let detail = format!(
                 "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
                 added.iter().map(|f| format!("{f:?}")).collect::<Vec<_>>().join(", ")
             );
-            errors.push(FieldError::forbidden(METADATA.child("finalizers"), why));
+            errors.push(FieldError::forbidden(METADATA.child("finalizers"), detail));
         }
     }
     let (metadata, stored) = (at(new, "metadata"), at(old, "metadata"));
@@ -157,9 +162,9 @@ pub(crate) fn labels(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldE
 /// The rules of a map of labels.
 pub(crate) fn label_map(labels: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (key, value) in labels.as_object().into_iter().flatten() {
-        check::all(key, names::qualified_name(key), path, errors);
+        check::report_invalid(key, names::qualified_name(key), path, errors);
         let value = value.as_str().unwrap_or_default();
-        check::all(value, names::label_value(value), path, errors);
+        check::report_invalid(value, names::label_value(value), path, errors);
     }
 }
 
@@ -169,7 +174,7 @@ pub(crate) fn annotations(metadata: &Value, path: &FieldPath<'_>, errors: &mut F
     let mut size = 0;
     for (key, value) in entries(metadata, "annotations") {
         size += key.len() + value.as_str().map_or(0, str::len);
-        check::all(key, names::qualified_name(&key.to_lowercase()), &path, errors);
+        check::report_invalid(key, names::qualified_name(&key.to_lowercase()), &path, errors);
     }
     if size > ANNOTATIONS_BYTES_MAX {
         errors.push(FieldError::too_long(path, ANNOTATIONS_BYTES_MAX));
@@ -180,30 +185,30 @@ fn finalizers(object: &Value, errors: &mut FieldErrors) {
     let path = METADATA.child("finalizers");
     let all = meta::finalizers(object);
     for name in &all {
-        check::all(name, names::qualified_name(name), &path, errors);
+        check::report_invalid(name, names::qualified_name(name), &path, errors);
     }
     if all.contains(&"orphan") && all.contains(&"foregroundDeletion") {
-        let why = "finalizer orphan and foregroundDeletion cannot be both set";
-        errors.push(FieldError::invalid(path, at(object, "metadata.finalizers").clone(), why));
+        let detail = "finalizer orphan and foregroundDeletion cannot be both set";
+        errors.push(FieldError::invalid(path, at(object, "metadata.finalizers").clone(), detail));
     }
 }
 
 /// The finalizers of built-in kinds belong to somebody; those of custom resources may be any.
-pub(crate) fn owned_finalizers(resource: &Resource, object: &Value, errors: &mut FieldErrors) {
+pub(crate) fn qualified_finalizers(resource: &Resource, object: &Value, errors: &mut FieldErrors) {
     if resource.schema.is_empty() {
         return;
     }
     let path = METADATA.child("finalizers");
     for (i, name) in meta::finalizers(object).iter().enumerate() {
-        owned_finalizer(name, &path.index(i), errors);
+        qualified_finalizer(name, &path.index(i), errors);
     }
 }
 
 /// The rule of a finalizer that belongs to somebody.
-pub(crate) fn owned_finalizer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(crate) fn qualified_finalizer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !name.contains('/') && !matches!(name, "kubernetes" | "orphan" | "foregroundDeletion") {
-        let why = "name is neither a standard finalizer name nor is it fully qualified";
-        errors.push(FieldError::invalid(path, name, why));
+        let detail = "name is neither a standard finalizer name nor is it fully qualified";
+        errors.push(FieldError::invalid(path, name, detail));
     }
 }
 
@@ -219,13 +224,13 @@ fn owners(metadata: &Value, errors: &mut FieldErrors) {
         let name = format!("{}/{}", text(reference, "kind"), text(reference, "name"));
         match &first {
             None => first = Some(name),
-            Some(_) if others == check::WHOLE_TOLD_MAX => {}
+            Some(_) if others == check::LARGE_ERRORS_MAX => {}
             Some(first) => {
                 others += 1;
-                let why = format!(
+                let detail = format!(
                     "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
                 );
-                errors.push(FieldError::invalid(path, at(metadata, "ownerReferences").clone(), why));
+                errors.push(FieldError::invalid(path, at(metadata, "ownerReferences").clone(), detail));
             }
         }
     }
@@ -243,7 +248,7 @@ fn owner(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         }
     }
     if api_version == "v1" && text(reference, "kind") == "Event" {
-        let why = "/v1, Kind=Event is disallowed from being an owner";
-        errors.push(FieldError::invalid(path, reference.clone(), why));
+        let detail = "/v1, Kind=Event is disallowed from being an owner";
+        errors.push(FieldError::invalid(path, reference.clone(), detail));
     }
 }

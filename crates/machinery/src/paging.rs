@@ -49,8 +49,8 @@ impl Continue {
     /// # Errors
     /// 400 when it is none of ours.
     pub fn decode(text: &str) -> Result<Self, Status> {
-        let bad = |why: &str| {
-            Status::bad_request(format!("invalid continue token: continue key is not valid: {why}"))
+        let bad = |reason: &str| {
+            Status::bad_request(format!("invalid continue token: continue key is not valid: {reason}"))
         };
         if text.len() > TOKEN_BYTES_MAX {
             return Err(bad("it is too long"));

@@ -4,23 +4,23 @@ use regex::{Regex, RegexBuilder};
 
 /// Bytes in which a class (`:alpha:]`), a count (`3,5}`) or the braces of an escape end; what is longer is none.
 /// So a pattern is read once, whatever it opens and does not close.
-const PART_BYTES_MAX: usize = 64;
+const LOOKAHEAD_BYTES_MAX: usize = 64;
 
 /// Most bytes that a pattern may remember of the texts that it was tried on.
-const MEMORY_BYTES_MAX: usize = 1 << 16;
+const DFA_BYTES_MAX: usize = 1 << 16;
 
 /// Compiles a pattern, which may take `bytes_max` then.
 ///
 /// # Errors
 /// [`regex::Error::Syntax`] when it is none, another one when it takes more.
 pub(crate) fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, regex::Error> {
-    let pattern = translated(pattern);
-    RegexBuilder::new(&pattern).size_limit(bytes_max).dfa_size_limit(MEMORY_BYTES_MAX).build()
+    let pattern = translate(pattern);
+    RegexBuilder::new(&pattern).size_limit(bytes_max).dfa_size_limit(DFA_BYTES_MAX).build()
 }
 
 /// In Go a `[` within a class stands for itself, and so does a `{` that begins no count. Nobody asks what a
 /// group matched, and one that remembers it takes far more.
-fn translated(pattern: &str) -> String {
+fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len());
     let mut chars = pattern.chars();
     let mut in_class = false;
@@ -42,7 +42,7 @@ fn translated(pattern: &str) -> String {
                 // A bracket that comes first does not close the class.
                 (false, negation + usize::from(rest[negation..].starts_with(']')))
             }
-            '[' => match near(rest).find(":]") {
+            '[' => match lookahead(rest).find(":]") {
                 Some(end) if rest.starts_with(':') => (false, end + ":]".len()),
                 _ => (true, 0),
             },
@@ -82,22 +82,22 @@ fn ascii_class(rest: &str) -> Option<&'static str> {
 }
 
 /// The beginning of a text.
-fn near(text: &str) -> &str {
-    &text[..text.floor_char_boundary(PART_BYTES_MAX)]
+fn lookahead(text: &str) -> &str {
+    &text[..text.floor_char_boundary(LOOKAHEAD_BYTES_MAX)]
 }
 
 /// The bytes of an escape after its backslash: a character, and what it has in braces (`\p{Greek}`).
 fn escape_length(rest: &str) -> usize {
     let first = rest.chars().next().map_or(0, char::len_utf8);
     let has_braces = rest.starts_with(['p', 'P', 'x']) && rest[first..].starts_with('{');
-    near(rest).find('}').filter(|_| has_braces).map_or(first, |end| end + 1)
+    lookahead(rest).find('}').filter(|_| has_braces).map_or(first, |end| end + 1)
 }
 
 /// Whether what follows a `{` makes it a count: `3}`, `3,}` or `3,5}`.
 fn begins_count(rest: &str) -> bool {
-    let Some((count, _)) = near(rest).split_once('}') else { return false };
-    let (least, most) = count.split_once(',').unwrap_or((count, ""));
-    !least.is_empty() && [least, most].iter().all(|number| number.bytes().all(|byte| byte.is_ascii_digit()))
+    let Some((count, _)) = lookahead(rest).split_once('}') else { return false };
+    let (min, max) = count.split_once(',').unwrap_or((count, ""));
+    !min.is_empty() && [min, max].iter().all(|number| number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 #[cfg(test)]

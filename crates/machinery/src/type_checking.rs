@@ -25,32 +25,32 @@ pub struct Warning {
 #[must_use]
 pub fn warnings(policy: &Value) -> Vec<Warning> {
     let spec = at(policy, "spec");
-    let kinds = kinds(spec);
+    let kinds = matched_kinds(spec);
     let mut found = Vec::new();
     for (i, validation) in list(spec, "validations").iter().enumerate() {
         for name in ["expression", "messageExpression"] {
             let source = text(validation, name);
-            let wrong = kinds.iter().filter_map(|kind| wrong(source, kind));
-            let wrong: Vec<String> = if source.is_empty() { Vec::new() } else { wrong.collect() };
-            if !wrong.is_empty() {
+            let errors = kinds.iter().filter_map(|kind| type_error(source, kind));
+            let errors: Vec<String> = if source.is_empty() { Vec::new() } else { errors.collect() };
+            if !errors.is_empty() {
                 let field = format!("spec.validations[{i}].{name}");
-                found.push(Warning { field, text: wrong.join("\n") });
+                found.push(Warning { field, text: errors.join("\n") });
             }
         }
     }
     found
 }
 
-fn kinds(spec: &Value) -> Vec<&'static Resource> {
+fn matched_kinds(spec: &Value) -> Vec<&'static Resource> {
     let rules = list(spec, "matchConstraints.resourceRules");
     let mut found: Vec<&Resource> =
-        resource::builtin().iter().filter(|kind| rules.iter().any(|rule| names(rule, kind))).collect();
+        resource::builtin().iter().filter(|kind| rules.iter().any(|rule| rule_matches(rule, kind))).collect();
     found.sort_by(|a, b| (&a.group, &a.version, &a.kind).cmp(&(&b.group, &b.version, &b.kind)));
     found.truncate(KINDS_MAX);
     found
 }
 
-fn names(rule: &Value, kind: &Resource) -> bool {
+fn rule_matches(rule: &Value, kind: &Resource) -> bool {
     let named = |field: &str| list(rule, field).iter().filter_map(Value::as_str);
     let has = |field: &str, wanted: &str| named(field).any(|name| name == wanted);
     !named("apiGroups").chain(named("apiVersions")).any(|name| name.contains('*'))
@@ -61,13 +61,13 @@ fn names(rule: &Value, kind: &Resource) -> bool {
 
 /// Why an expression does not compile for objects of a kind, if so. What else it may know was found out
 /// when the policy was written.
-fn wrong(source: &str, kind: &Resource) -> Option<String> {
-    let object = schema::builtin(&kind.schema).map(Type::of).unwrap_or_default();
-    let mut known = vec![("object", object.clone()), ("oldObject", object)];
+fn type_error(source: &str, kind: &Resource) -> Option<String> {
+    let object = schema::builtin(&kind.schema).map(Type::from_schema).unwrap_or_default();
+    let mut variables = vec![("object", object.clone()), ("oldObject", object)];
     let others = ["request", "authorizer", "namespaceObject", "variables", "params"];
-    known.extend(others.map(|name| (name, Type::Dyn)));
-    let why = Program::compile(source, &known).err()?;
-    Some(format!("{}: {}", kind.gvk(), why.strip_prefix("compilation failed: ").unwrap_or(&why)))
+    variables.extend(others.map(|name| (name, Type::Dyn)));
+    let error = Program::compile(source, &variables).err()?;
+    Some(format!("{}: {}", kind.gvk(), error.strip_prefix("compilation failed: ").unwrap_or(&error)))
 }
 
 #[cfg(test)]

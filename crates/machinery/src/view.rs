@@ -7,7 +7,7 @@ static NULL: Value = Value::Null;
 
 /// The names in a dotted path. They are short, and looked for hundreds of times per object: a plain
 /// loop takes a third of the time of [`str::split`].
-fn names(path: &str) -> impl Iterator<Item = &str> {
+fn segments(path: &str) -> impl Iterator<Item = &str> {
     let mut rest = Some(path);
     std::iter::from_fn(move || {
         let path = rest?;
@@ -19,7 +19,7 @@ fn names(path: &str) -> impl Iterator<Item = &str> {
 
 /// The value at a dotted path of fields, or `Null`.
 pub(crate) fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
-    names(path).try_fold(value, |v, name| v.get(name)).unwrap_or(&NULL)
+    segments(path).try_fold(value, |v, name| v.get(name)).unwrap_or(&NULL)
 }
 
 /// The text at a dotted path, or `""`.
@@ -71,7 +71,7 @@ pub(crate) fn present_fields<'a>(object: &Value, names: &[&'a str]) -> Vec<&'a s
 /// that is no object is in the way.
 pub(crate) fn object_mut<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Map<String, Value>> {
     let mut at = value;
-    for name in names(path).filter(|n| !n.is_empty()) {
+    for name in segments(path).filter(|n| !n.is_empty()) {
         at = at.as_object_mut()?.entry(name).or_insert_with(|| Value::Object(Map::new()));
         if at.is_null() {
             *at = Value::Object(Map::new());
@@ -82,7 +82,7 @@ pub(crate) fn object_mut<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut
 
 /// The value at a dotted path for writing, if it is there.
 pub(crate) fn get_mut<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Value> {
-    names(path).try_fold(value, |v, name| v.get_mut(name))
+    segments(path).try_fold(value, |v, name| v.get_mut(name))
 }
 
 /// The items of the list at a dotted path for writing.
@@ -101,7 +101,7 @@ pub(crate) fn set_default(object: &mut Map<String, Value>, name: &str, default: 
 }
 
 /// Makes the field `name` of `new` what it is in `old`, absent or not.
-pub(crate) fn keep(new: &mut Value, old: &Value, name: &str) {
+pub(crate) fn restore_field(new: &mut Value, old: &Value, name: &str) {
     let Some(object) = new.as_object_mut() else { return };
     match old.get(name) {
         Some(value) if object.get(name) == Some(value) => {}
@@ -129,8 +129,8 @@ mod tests {
         object_mut(&mut value, "a.e.f").unwrap().insert("g".into(), json!(1));
         assert_eq!(int(&value, "a.e.f.g"), Some(1));
         assert!(object_mut(&mut value, "a.c.d").is_none());
-        keep(&mut value, &json!({"z": 1}), "a");
-        keep(&mut value, &json!({"z": 1}), "z");
+        restore_field(&mut value, &json!({"z": 1}), "a");
+        restore_field(&mut value, &json!({"z": 1}), "z");
         assert_eq!(value, json!({"z": 1}));
     }
 }

@@ -11,14 +11,14 @@ use coracle_corpus::Random;
 use serde_json::{Value, json};
 
 /// Bytes that mean something somewhere.
-const SIGNS: &[u8] = b"0129eE+-.,:!=()\"{}[]$ \0\xff";
+const SPECIAL_BYTES: &[u8] = b"0129eE+-.,:!=()\"{}[]$ \0\xff";
 
 /// Damages bytes.
-fn damage(data: &mut Vec<u8>, random: &mut Random) {
+fn corrupt(data: &mut Vec<u8>, random: &mut Random) {
     let at = random.next(data.len());
     match random.next(5) {
         0 => data.truncate(at),
-        1 => data.insert(at, SIGNS[random.next(SIGNS.len())]),
+        1 => data.insert(at, SPECIAL_BYTES[random.next(SPECIAL_BYTES.len())]),
         2 if !data.is_empty() => data[at] ^= 1 << random.next(8),
         3 if !data.is_empty() => drop(data.remove(at)),
         _ => data.extend(data[at..].to_vec()),
@@ -42,7 +42,7 @@ fn pointers(value: &Value, at: &str, out: &mut Vec<String>) {
 }
 
 /// Some value of a document.
-fn some_of(document: &Value, random: &mut Random) -> (String, Value) {
+fn random_value(document: &Value, random: &mut Random) -> (String, Value) {
     let mut all = Vec::new();
     pointers(document, "", &mut all);
     let pointer = all.swap_remove(random.next(all.len()));
@@ -52,7 +52,7 @@ fn some_of(document: &Value, random: &mut Random) -> (String, Value) {
 
 /// Puts into a document what is elsewhere, in it or in another, or what is strange anywhere.
 fn transplant(document: &mut Value, other: &Value, random: &mut Random) {
-    let (from, value) = some_of(other, random);
+    let (from, value) = random_value(other, random);
     let name = from.rsplit('/').next().unwrap_or_default().to_owned();
     let strange = [
         Value::Null,
@@ -70,7 +70,7 @@ fn transplant(document: &mut Value, other: &Value, random: &mut Random) {
         json!({"$patch": "replace"}),
     ];
     let value = if random.next(3) == 0 { strange[random.next(strange.len())].clone() } else { value };
-    let (to, _) = some_of(document, random);
+    let (to, _) = random_value(document, random);
     match document.pointer_mut(&to).unwrap() {
         Value::Object(map) if random.next(4) > 0 => match random.next(3) {
             0 if !map.is_empty() => {
@@ -92,7 +92,7 @@ fn transplant(document: &mut Value, other: &Value, random: &mut Random) {
 }
 
 /// Changes an input: its JSON where it is some, or its bytes.
-fn change(data: &mut Vec<u8>, corpus: &[Vec<u8>], random: &mut Random) {
+fn mutate(data: &mut Vec<u8>, corpus: &[Vec<u8>], random: &mut Random) {
     for _ in 0..=random.next(4) {
         let mut lines: Vec<Vec<u8>> = data.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
         let at = random.next(lines.len());
@@ -108,13 +108,13 @@ fn change(data: &mut Vec<u8>, corpus: &[Vec<u8>], random: &mut Random) {
                 lines[at] = document.to_string().into_bytes();
                 *data = lines.join(&b'\n');
             }
-            _ => damage(data, random),
+            _ => corrupt(data, random),
         }
     }
 }
 
 fn run(name: &str, fuzz: fn(&[u8])) {
-    coracle_corpus::run(&format!("crates/machinery/fuzz/corpus/{name}"), 8, change, fuzz);
+    coracle_corpus::run(&format!("crates/machinery/fuzz/corpus/{name}"), 8, mutate, fuzz);
 }
 
 macro_rules! fuzz {

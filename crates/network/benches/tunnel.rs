@@ -111,7 +111,9 @@ async fn master(pki: &Pki) -> SocketAddr {
             socket.set_nodelay(true).unwrap();
             let socket = acceptor.accept(ReadAhead::new(socket)).await.unwrap();
             let name =
-                coracle_pki::Subject::of(&socket.get_ref().1.peer_certificates().unwrap()[0]).unwrap().user;
+                coracle_pki::Subject::from_certificate(&socket.get_ref().1.peer_certificates().unwrap()[0])
+                    .unwrap()
+                    .user;
             let caller = Caller::Node(name.trim_start_matches("system:node:").to_owned());
             tokio::spawn(hub.serve(socket, caller, drop));
         }

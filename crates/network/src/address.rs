@@ -18,14 +18,14 @@ const FIRST_OFFSET: u128 = 2;
 
 /// The addresses of one range and who has them.
 #[derive(Debug)]
-pub(crate) struct Addresses {
+pub(crate) struct IpAllocator {
     cidr: IpNet,
     last: u128,
     used: HashSet<u128>,
     next: u128,
 }
 
-impl Addresses {
+impl IpAllocator {
     pub(crate) fn new(cidr: IpNet) -> Self {
         let bits = u32::from(cidr.max_prefix_len() - cidr.prefix_len());
         let size = 1_u128.checked_shl(bits).unwrap_or(OFFSETS_MAX).min(OFFSETS_MAX);
@@ -39,8 +39,8 @@ impl Addresses {
     }
 
     /// The node's own address in its pod range.
-    pub(crate) fn node(&self) -> IpAddr {
-        self.at(NODE_OFFSET)
+    pub(crate) fn node_ip(&self) -> IpAddr {
+        self.address_at(NODE_OFFSET)
     }
 
     /// Takes the requested address, or the next free one.
@@ -75,7 +75,7 @@ impl Addresses {
             let offset = self.next;
             self.next = if offset >= self.last { FIRST_OFFSET } else { offset + 1 };
             if self.used.insert(offset) {
-                return Ok(self.at(offset));
+                return Ok(self.address_at(offset));
             }
         }
         Err(Error::AddressesExhausted(self.cidr))
@@ -85,11 +85,11 @@ impl Addresses {
         if !self.cidr.contains(&address) {
             return None;
         }
-        Some(number(address) - number(self.cidr.network()))
+        Some(to_u128(address) - to_u128(self.cidr.network()))
     }
 
-    fn at(&self, offset: u128) -> IpAddr {
-        let number = number(self.cidr.network()).wrapping_add(offset);
+    fn address_at(&self, offset: u128) -> IpAddr {
+        let number = to_u128(self.cidr.network()).wrapping_add(offset);
         match self.cidr {
             // The offset lies within the range, so the number fits its family.
             IpNet::V4(_) => IpAddr::V4(Ipv4Addr::from(number as u32)),
@@ -98,7 +98,7 @@ impl Addresses {
     }
 }
 
-fn number(address: IpAddr) -> u128 {
+fn to_u128(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(v4) => u128::from(u32::from(v4)),
         IpAddr::V6(v6) => u128::from(v6),
@@ -109,14 +109,14 @@ fn number(address: IpAddr) -> u128 {
 mod tests {
     use super::*;
 
-    fn addresses(cidr: &str) -> Addresses {
-        Addresses::new(cidr.parse().unwrap())
+    fn addresses(cidr: &str) -> IpAllocator {
+        IpAllocator::new(cidr.parse().unwrap())
     }
 
     #[test]
     fn skips_the_reserved_ones_and_runs_out() {
         let mut pool = addresses("10.128.0.0/29");
-        assert_eq!(pool.node().to_string(), "10.128.0.1");
+        assert_eq!(pool.node_ip().to_string(), "10.128.0.1");
         let all: Vec<String> = (0..5).map(|_| pool.allocate(None).unwrap().to_string()).collect();
         assert_eq!(all, ["10.128.0.2", "10.128.0.3", "10.128.0.4", "10.128.0.5", "10.128.0.6"]);
         assert!(matches!(pool.allocate(None), Err(Error::AddressesExhausted(_))));

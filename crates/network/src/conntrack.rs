@@ -34,7 +34,7 @@ impl ConntrackTable {
     }
 
     /// Adds a flow.
-    pub(crate) fn begin(&self, key: FlowKey, now: Instant) {
+    pub(crate) fn insert(&self, key: FlowKey, now: Instant) {
         let mut flows = self.flows.lock();
         if flows.len() >= FLOWS_MAX && !flows.contains_key(&key) {
             let mut times: Vec<Instant> = flows.values().copied().collect();
@@ -58,13 +58,13 @@ mod tests {
         let (conntrack, start) = (ConntrackTable::default(), Instant::now());
         let key = |number: u16| (53, SocketAddr::from(([10, 128, 0, 9], number)));
         let soon = start + UDP_FLOW_TIMEOUT / 2;
-        conntrack.begin(key(1), start);
+        conntrack.insert(key(1), start);
         assert!(conntrack.refresh(key(1), soon) && !conntrack.refresh(key(2), soon));
         assert!(conntrack.refresh(key(1), soon + UDP_FLOW_TIMEOUT / 2));
         assert!(!conntrack.refresh(key(1), soon + UDP_FLOW_TIMEOUT * 2));
         let last = FLOWS_MAX as u16 + 2;
         for number in 2..=last {
-            conntrack.begin(key(number), soon + Duration::from_micros(number.into()));
+            conntrack.insert(key(number), soon + Duration::from_micros(number.into()));
         }
         assert!((FLOWS_MAX / 3..=FLOWS_MAX).contains(&conntrack.flows.lock().len()));
         let then = soon + Duration::from_secs(1);

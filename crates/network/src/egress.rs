@@ -26,12 +26,12 @@ pub enum Egress {
 impl Egress {
     /// Whether a guest may be connected to `to`, which no route of the fabric covers.
     pub(crate) fn check(self, to: SocketAddr, cluster: &[IpNet]) -> Result<(), Error> {
-        let denied = |why| Err(Error::AccessDenied { to, why });
-        if let Some(why) = out_of_bounds(to.ip()) {
-            return denied(why);
+        let denied = |reason| Err(Error::AccessDenied { to, reason });
+        if let Some(reason) = forbidden_reason(to.ip()) {
+            return denied(reason);
         }
         if cluster.iter().any(|range| range.contains(&to.ip())) {
-            return Err(Error::Unreachable { to, why: "no such address in the cluster".to_owned() });
+            return Err(Error::Unreachable { to, reason: "no such address in the cluster".to_owned() });
         }
         match self {
             Self::Allow => Ok(()),
@@ -46,7 +46,7 @@ impl Egress {
 }
 
 /// Why an address is out of bounds for every guest, if it is.
-pub fn out_of_bounds(address: IpAddr) -> Option<&'static str> {
+pub fn forbidden_reason(address: IpAddr) -> Option<&'static str> {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             if v4.is_loopback() || v4.octets()[0] == 0 {
@@ -59,11 +59,11 @@ pub fn out_of_bounds(address: IpAddr) -> Option<&'static str> {
                 None
             }
         }
-        IpAddr::V6(v6) => never_v6(v6),
+        IpAddr::V6(v6) => forbidden_reason_v6(v6),
     }
 }
 
-fn never_v6(v6: Ipv6Addr) -> Option<&'static str> {
+fn forbidden_reason_v6(v6: Ipv6Addr) -> Option<&'static str> {
     // ::/96 holds the unspecified address, loopback and the IPv4-compatible forms.
     if v6.segments()[..6] == [0; 6] {
         Some("the host's loopback")

@@ -17,20 +17,20 @@ pub enum Error {
     #[error("connect to {0}: timed out")]
     TimedOut(SocketAddr),
     /// No way leads there (`remote-unreachable`).
-    #[error("connect to {to}: unreachable: {why}")]
+    #[error("connect to {to}: unreachable: {reason}")]
     Unreachable {
         /// The address that was asked for.
         to: SocketAddr,
         /// What is missing.
-        why: String,
+        reason: String,
     },
     /// The address is one that guests may not reach (`access-denied`).
-    #[error("connect to {to}: denied: {why}")]
+    #[error("connect to {to}: denied: {reason}")]
     AccessDenied {
         /// The address that was asked for.
         to: SocketAddr,
         /// The rule that forbids it.
-        why: &'static str,
+        reason: &'static str,
     },
     /// Another socket of the pod, or another pod, has the address (`address-in-use`).
     #[error("address {0} is in use")]
@@ -79,12 +79,12 @@ pub enum Error {
     #[error("invalid sync request: {0}")]
     InvalidRequest(String),
     /// A port of the host that a pod asks for cannot be had.
-    #[error("host port {address} cannot be opened: {why}")]
+    #[error("host port {address} cannot be opened: {reason}")]
     HostPort {
         /// The address of the host network.
         address: SocketAddr,
         /// The system's answer.
-        why: String,
+        reason: String,
     },
     /// The node does not give pods the host's network.
     #[error(

@@ -31,7 +31,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::address::Addresses;
+use crate::address::IpAllocator;
 use crate::dns::Upstream;
 use crate::egress::Egress;
 use crate::error::Error;
@@ -62,7 +62,7 @@ pub struct Config {
     /// What guests may reach outside of the cluster.
     pub egress: Egress,
     /// Whether pods may share the host's network.
-    pub shares_host: bool,
+    pub allow_host_network: bool,
     /// TCP ports of the host's loopback that pods reach at `host.coracle.internal`.
     pub exposed_host_ports: Vec<u16>,
     /// Addresses that belong to the cluster: never looked for outside, routed or not.
@@ -73,7 +73,7 @@ pub struct Config {
 }
 
 /// A place in a listener's backlog, for one connection.
-pub(crate) type BacklogPlace = OwnedPermit<Box<Stream>>;
+pub(crate) type BacklogPermit = OwnedPermit<Box<Stream>>;
 
 /// A node's network. Clones are the same network.
 #[derive(Clone)]
@@ -90,23 +90,23 @@ struct Inner {
     node_ports: NodePorts,
     tunnels: Option<Arc<Tunnels>>,
     /// One sync at a time.
-    turn: Mutex<()>,
+    sync_lock: Mutex<()>,
     /// Tells the generation of each.
     syncs: watch::Sender<u64>,
     /// Places for datagrams that wait for one.
-    held: Arc<Semaphore>,
+    held_datagrams: Arc<Semaphore>,
     /// Places for connections that wait for an endpoint.
     held_connections: Semaphore,
     loads: Arc<Loads>,
     /// Places for questions that other name servers are asked.
-    questions: Semaphore,
+    upstream_queries: Semaphore,
     upstream: Upstream,
-    next_node_port: AtomicU16,
+    next_source_port: AtomicU16,
 }
 
 #[derive(Default)]
 struct PodTable {
-    addresses: Option<Addresses>,
+    allocator: Option<IpAllocator>,
     /// The node itself, which answers for its ports.
     node: Option<Arc<Pod>>,
     by_address: HashMap<IpAddr, Arc<Pod>>,
@@ -122,7 +122,7 @@ impl Config {
             node_ip,
             tunnel: None,
             egress: Egress::default(),
-            shares_host: false,
+            allow_host_network: false,
             exposed_host_ports: Vec::new(),
             // Services, masters, pods.
             cluster_ranges: vec![range(0, 0, 16), range(127, 255, 24), range(128, 0, 9)],
@@ -159,19 +159,19 @@ impl Fabric {
             Inner {
                 node_ports: NodePorts::new(config.node_ip),
                 upstream: Upstream::new(config.name_servers.clone()),
-                questions: Semaphore::new(name_server::QUESTIONS_MAX),
+                upstream_queries: Semaphore::new(name_server::UPSTREAM_QUERIES_MAX),
                 config,
                 runtime,
                 stop,
                 pods: RwLock::default(),
                 routes: ArcSwap::default(),
                 tunnels,
-                turn: Mutex::new(()),
+                sync_lock: Mutex::new(()),
                 syncs: watch::Sender::default(),
-                held: Arc::new(Semaphore::new(admission::HELD_MAX)),
+                held_datagrams: Arc::new(Semaphore::new(admission::HELD_MAX)),
                 held_connections: Semaphore::new(activation::HELD_MAX),
                 loads: Arc::default(),
-                next_node_port: AtomicU16::new(0),
+                next_source_port: AtomicU16::new(0),
             }
         });
         Ok(Self { inner })
@@ -208,19 +208,19 @@ impl Fabric {
     pub fn set_pod_cidr(&self, cidr: IpNet) {
         let cidr = cidr.trunc();
         let mut pods = self.inner.pods.write();
-        if pods.addresses.as_ref().is_some_and(|addresses| addresses.cidr() == cidr) {
+        if pods.allocator.as_ref().is_some_and(|allocator| allocator.cidr() == cidr) {
             return;
         }
-        let mut addresses = Addresses::new(cidr);
+        let mut allocator = IpAllocator::new(cidr);
         for address in pods.by_address.keys() {
             // One of another range needs no reservation in this one.
-            let _ = addresses.allocate(Some(*address));
+            let _ = allocator.allocate(Some(*address));
         }
-        let node = Pod::new(AttachSpec::default(), addresses.node());
+        let node = Pod::new(AttachSpec::default(), allocator.node_ip());
         if let Some(former) = pods.node.replace(Arc::new(node)) {
             former.datagram_ports.close();
         }
-        pods.addresses = Some(addresses);
+        pods.allocator = Some(allocator);
     }
 
     /// Replaces all routing. Node ports open and close with it; those that could not be
@@ -230,7 +230,7 @@ impl Fabric {
     /// [`Error::StaleGeneration`], [`Error::InvalidRequest`]; nothing has changed then.
     pub fn sync(&self, request: &SyncRequest) -> Result<SyncResponse, Error> {
         let inner = &self.inner;
-        let _turn = inner.turn.lock();
+        let _guard = inner.sync_lock.lock();
         let current = inner.routes.load_full();
         if request.generation < current.generation {
             return Err(Error::StaleGeneration { offered: request.generation, current: current.generation });
@@ -241,9 +241,9 @@ impl Fabric {
         inner.routes.store(Arc::clone(&routes));
         inner.syncs.send_replace(routes.generation);
         if let Some(tunnels) = &inner.tunnels {
-            tunnels.follow(&routes);
+            tunnels.update_routes(&routes);
         }
-        let mut problems = routes.foreign_node_ports.clone();
+        let mut problems = routes.unsupported_node_ports.clone();
         problems.extend(inner.node_ports.reconcile(self, &routes));
         Ok(SyncResponse { generation: routes.generation, problems })
     }
@@ -254,7 +254,7 @@ impl Fabric {
     /// # Errors
     /// [`Error::InvalidRequest`].
     pub fn sync_endpoints(&self, service: &Service) -> Result<bool, Error> {
-        let _turn = self.inner.turn.lock();
+        let _guard = self.inner.sync_lock.lock();
         let replaced = self.routes().replace_endpoints(service, &self.inner.config.node_name);
         self.inner.syncs.send_modify(|_| ());
         replaced
@@ -285,9 +285,9 @@ impl Fabric {
     pub async fn dial_for(&self, client: IpAddr, host: &str, port: u16) -> Result<Stream, Error> {
         let (from, to) =
             (self.node_source(), SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port));
-        let (io, load) = self.open(Originator::Elsewhere(client), from, to).await?;
+        let (io, load) = self.open(Originator::Remote(client), from, to).await?;
         let stream = Stream::new(io, from, to, None).with_load(load);
-        stream.adopted().map_err(|error| Error::Unreachable { to, why: error.to_string() })
+        stream.into_current_runtime().map_err(|error| Error::Unreachable { to, reason: error.to_string() })
     }
 
     /// Connects to a sandbox's own loopback, as `kubectl port-forward` does.
@@ -301,7 +301,7 @@ impl Fabric {
         let v6 = IpAddr::V6(Ipv6Addr::LOCALHOST);
         let only_v6 = pod.ports.listener(v4, port).is_none() && pod.ports.listener(v6, port).is_some();
         let address = if only_v6 { v6 } else { v4 };
-        let (from, to) = (SocketAddr::new(address, self.node_port()), (address, port).into());
+        let (from, to) = (SocketAddr::new(address, self.ephemeral_port()), (address, port).into());
         let end = self.deliver(&pod, to, from).await?;
         Ok(Stream::new(Io::Pipe(end), from, to, None))
     }
@@ -321,14 +321,14 @@ impl Fabric {
 impl Fabric {
     /// Gives a sandbox an address and opens its host ports.
     pub(crate) fn add_pod(&self, spec: AttachSpec) -> Result<Arc<Pod>, Error> {
-        if spec.shares_host && !self.inner.config.shares_host {
+        if spec.host_network && !self.inner.config.allow_host_network {
             return Err(Error::HostNetwork);
         }
         let mut pods = self.inner.pods.write();
         if pods.by_sandbox.contains_key(&spec.sandbox_id) {
             return Err(Error::SandboxExists(spec.sandbox_id));
         }
-        let ip = pods.addresses.as_mut().ok_or(Error::NoPodCidr)?.allocate(spec.address)?;
+        let ip = pods.allocator.as_mut().ok_or(Error::NoPodCidr)?.allocate(spec.address)?;
         let pod = Arc::new(Pod::new(spec, ip));
         pods.by_address.insert(ip, Arc::clone(&pod));
         pods.by_sandbox.insert(pod.spec.sandbox_id.clone(), Arc::clone(&pod));
@@ -374,8 +374,8 @@ impl Fabric {
         if attached.is_some_and(|attached| Arc::ptr_eq(attached, pod)) {
             pods.by_sandbox.remove(&pod.spec.sandbox_id);
             pods.by_address.remove(&pod.ip);
-            if let Some(addresses) = &mut pods.addresses {
-                addresses.release(pod.ip);
+            if let Some(allocator) = &mut pods.allocator {
+                allocator.release(pod.ip);
             }
         }
     }
@@ -387,47 +387,47 @@ impl Fabric {
         to: SocketAddr,
         from: SocketAddr,
     ) -> Result<PipeEnd, Error> {
-        let place = self.reserve(pod, to).await?;
+        let permit = self.reserve_backlog(pod, to).await?;
         let (near, far) = pipe::pair();
-        drop(place.send(Box::new(Stream::new(Io::Pipe(far), to, from, None))));
+        drop(permit.send(Box::new(Stream::new(Io::Pipe(far), to, from, None))));
         Ok(near)
     }
 
     /// A place in the backlog of whoever listens at an address of an attached pod.
-    pub(crate) async fn reserve(&self, pod: &Pod, to: SocketAddr) -> Result<BacklogPlace, Error> {
+    pub(crate) async fn reserve_backlog(&self, pod: &Pod, to: SocketAddr) -> Result<BacklogPermit, Error> {
         let refused = || Error::ConnectionRefused(to);
         let queue = pod.ports.listener(to.ip(), to.port()).ok_or_else(refused)?;
         match queue.try_reserve_owned() {
-            Ok(place) => Ok(place),
+            Ok(permit) => Ok(permit),
             Err(TrySendError::Closed(_)) => Err(refused()),
             Err(TrySendError::Full(queue)) => {
-                let place = self.within(CONNECT_TIMEOUT, queue.reserve_owned()).await;
-                place.map_err(|_| Error::TimedOut(to))?.map_err(|_| refused())
+                let permit = self.timeout(CONNECT_TIMEOUT, queue.reserve_owned()).await;
+                permit.map_err(|_| Error::TimedOut(to))?.map_err(|_| refused())
             }
         }
     }
 
     /// Has a pod that shares the host's network listen there as well.
-    pub(crate) fn share_port(&self, pod: &Pod, listening: SocketAddr) -> Result<DropGuard, Error> {
-        self.inner.node_ports.open_shared(self, pod, listening)
+    pub(crate) fn listen_on_host(&self, pod: &Pod, listening: SocketAddr) -> Result<DropGuard, Error> {
+        self.inner.node_ports.open_for_host_network(self, pod, listening)
     }
 
     /// The node's own address in the fabric and a source port.
     fn node_source(&self) -> SocketAddr {
         let pods = self.inner.pods.read();
-        let address = pods.addresses.as_ref().map_or(self.inner.config.node_ip, Addresses::node);
-        SocketAddr::new(address, self.node_port())
+        let address = pods.allocator.as_ref().map_or(self.inner.config.node_ip, IpAllocator::node_ip);
+        SocketAddr::new(address, self.ephemeral_port())
     }
 
-    fn node_port(&self) -> u16 {
+    fn ephemeral_port(&self) -> u16 {
         let count = *EPHEMERAL.end() - *EPHEMERAL.start() + 1;
-        let turn = self.inner.next_node_port.fetch_add(1, Ordering::Relaxed);
-        *EPHEMERAL.start() + turn % count
+        let counter = self.inner.next_source_port.fetch_add(1, Ordering::Relaxed);
+        *EPHEMERAL.start() + counter % count
     }
 
-    fn within<F: Future>(&self, limit: Duration, work: F) -> tokio::time::Timeout<F> {
+    fn timeout<F: Future>(&self, limit: Duration, future: F) -> tokio::time::Timeout<F> {
         let _runtime = self.inner.runtime.enter();
-        tokio::time::timeout(limit, work)
+        tokio::time::timeout(limit, future)
     }
 }
 

@@ -101,10 +101,10 @@ impl NodeNetwork for NodeNetworkService {
         let AskRequest { open, data } = request.into_inner();
         let open = open.ok_or_else(|| Status::invalid_argument("it does not say where to"))?;
         let mut stream = self.open(open).await?;
-        stream.write_all(&data).await.map_err(|error| broken(&error))?;
+        stream.write_all(&data).await.map_err(|error| io_status(&error))?;
         let mut line = BytesMut::new();
         while line.len() < LINE_BYTES_MAX && !line.contains(&b'\n') {
-            if stream.read_buf(&mut line).await.map_err(|error| broken(&error))? == 0 {
+            if stream.read_buf(&mut line).await.map_err(|error| io_status(&error))? == 0 {
                 break;
             }
         }
@@ -147,14 +147,16 @@ async fn relay(stream: Stream, requests: Streaming<DialRequest>, frames: Frames)
         return;
     }
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let carried = {
-        let both = async { tokio::try_join!(outward(&mut reader, &frames), inward(requests, &mut writer)) };
+    let result = {
+        let both = async {
+            tokio::try_join!(copy_to_client(&mut reader, &frames), copy_from_client(requests, &mut writer))
+        };
         tokio::select! {
             () = frames.closed() => Err(Status::cancelled("the client has gone")),
-            carried = both => carried.map(|_| ()),
+            result = both => result.map(|_| ()),
         }
     };
-    if let Err(status) = carried {
+    if let Err(status) = result {
         reader.unsplit(writer).abort();
         // Where the client has gone nobody is left to be told.
         let _ = frames.send(Err(status)).await;
@@ -162,10 +164,10 @@ async fn relay(stream: Stream, requests: Streaming<DialRequest>, frames: Frames)
 }
 
 /// From the fabric to the client.
-async fn outward(reader: &mut ReadHalf<Stream>, frames: &Frames) -> Result<(), Status> {
+async fn copy_to_client(reader: &mut ReadHalf<Stream>, frames: &Frames) -> Result<(), Status> {
     let mut buffer = vec![0; FRAME_BYTES];
     loop {
-        let count = reader.read(&mut buffer).await.map_err(|error| broken(&error))?;
+        let count = reader.read(&mut buffer).await.map_err(|error| io_status(&error))?;
         let frame = match count {
             0 => ResponseFrame::HalfClose(true),
             count => ResponseFrame::Data(Bytes::copy_from_slice(&buffer[..count])),
@@ -179,11 +181,14 @@ async fn outward(reader: &mut ReadHalf<Stream>, frames: &Frames) -> Result<(), S
 }
 
 /// From the client to the fabric; the end of the requests is a half-close too.
-async fn inward(mut requests: Streaming<DialRequest>, writer: &mut WriteHalf<Stream>) -> Result<(), Status> {
+async fn copy_from_client(
+    mut requests: Streaming<DialRequest>,
+    writer: &mut WriteHalf<Stream>,
+) -> Result<(), Status> {
     while let Some(request) = requests.message().await? {
         match request.frame {
             Some(RequestFrame::Data(data)) => {
-                writer.write_all(&data).await.map_err(|error| broken(&error))?;
+                writer.write_all(&data).await.map_err(|error| io_status(&error))?;
             }
             Some(RequestFrame::HalfClose(_)) => break,
             Some(RequestFrame::Open(_)) | None => {
@@ -191,10 +196,10 @@ async fn inward(mut requests: Streaming<DialRequest>, writer: &mut WriteHalf<Str
             }
         }
     }
-    writer.shutdown().await.map_err(|error| broken(&error))
+    writer.shutdown().await.map_err(|error| io_status(&error))
 }
 
-fn broken(error: &std::io::Error) -> Status {
+fn io_status(error: &std::io::Error) -> Status {
     Status::aborted(error.to_string())
 }
 

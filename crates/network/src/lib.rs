@@ -61,13 +61,13 @@ mod traffic;
 mod tunnel;
 
 pub use datagram::{DATAGRAM_BYTES_MAX, Datagram};
-pub use egress::{Egress, out_of_bounds};
+pub use egress::{Egress, forbidden_reason};
 pub use error::Error;
 pub use fabric::{Config, DatagramSocket, Fabric, NodePortStates};
 pub use grpc::{NodeNetworkService, SYNC_BYTES_MAX, node_network_server};
 pub use load::LoadWatch;
 pub use pod::{AttachSpec, HostPort};
-pub use pod_net::{Bound, Listener, PodNet};
+pub use pod_net::{BoundSocket, Listener, PodNet};
 pub use ports::{BACKLOG_DEFAULT, BACKLOG_MAX};
 pub use resolver::Resolver;
 pub use stream::Stream;

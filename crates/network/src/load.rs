@@ -20,7 +20,7 @@ const WINDOW: Duration = Duration::from_millis(500);
 /// The counters of a node that have load.
 #[derive(Debug, Default)]
 pub(crate) struct Loads {
-    active: Mutex<Vec<Arc<Counter>>>,
+    active: Mutex<Vec<Arc<LoadCounter>>>,
     /// Asks for a sample before the window ends.
     urgent: Notify,
     /// Ends the watch when it is replaced.
@@ -29,7 +29,7 @@ pub(crate) struct Loads {
 
 /// The connections of one Service. It outlives routing snapshots.
 #[derive(Debug)]
-pub(crate) struct Counter {
+pub(crate) struct LoadCounter {
     namespace: String,
     name: String,
     loads: Weak<Loads>,
@@ -48,7 +48,7 @@ pub(crate) struct Counter {
 
 /// A connection, which counts until this is dropped.
 #[derive(Debug)]
-pub(crate) struct ConnectionGuard(Arc<Counter>);
+pub(crate) struct ConnectionGuard(Arc<LoadCounter>);
 
 /// A place among the connections that wait for an endpoint of one Service.
 pub(crate) struct WaiterGuard<'a>(&'a AtomicU32);
@@ -63,8 +63,8 @@ pub struct LoadWatch {
 }
 
 impl Loads {
-    pub(crate) fn counter(self: &Arc<Self>, namespace: &str, name: &str) -> Arc<Counter> {
-        Arc::new(Counter {
+    pub(crate) fn counter(self: &Arc<Self>, namespace: &str, name: &str) -> Arc<LoadCounter> {
+        Arc::new(LoadCounter {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             loads: Arc::downgrade(self),
@@ -96,12 +96,12 @@ impl Loads {
     }
 }
 
-impl Counter {
-    pub(crate) fn count(self: &Arc<Self>) -> ConnectionGuard {
+impl LoadCounter {
+    pub(crate) fn track_connection(self: &Arc<Self>) -> ConnectionGuard {
         let connections = self.connections.fetch_add(1, SeqCst).saturating_add(1);
         self.peak.fetch_max(connections, SeqCst);
-        let is_news = !self.is_active.load(SeqCst) || connections > self.threshold.load(SeqCst);
-        if is_news && let Some(loads) = self.loads.upgrade() {
+        let is_urgent = !self.is_active.load(SeqCst) || connections > self.threshold.load(SeqCst);
+        if is_urgent && let Some(loads) = self.loads.upgrade() {
             // One wake-up is enough until the next sample.
             self.threshold.store(u32::MAX, SeqCst);
             if !self.is_active.swap(true, SeqCst) {

@@ -63,9 +63,9 @@ pub(crate) enum Answer<'a> {
     /// The cluster has the name, and it leads to these; to nobody, where there are only names below it.
     Hosts(Vec<Host<'a>>),
     /// The cluster is responsible, and there is no such name.
-    Missing,
+    NxDomain,
     /// Not a name of the cluster: others have to be asked.
-    Outside,
+    External,
 }
 
 /// Somebody that a name leads to.
@@ -150,7 +150,7 @@ impl Names {
             match self.entry(aliases.last().map_or(name, String::as_str)) {
                 Entry::Answer(answer) => return Resolution { aliases, answer },
                 Entry::Alias(_) if aliases.len() >= ALIASES_MAX => {
-                    return Resolution { aliases, answer: Answer::Missing };
+                    return Resolution { aliases, answer: Answer::NxDomain };
                 }
                 Entry::Alias(target) => {
                     aliases.push(target.trim_end_matches('.').to_ascii_lowercase());
@@ -170,8 +170,8 @@ impl Names {
                     return vec![suffix()];
                 }
                 let endpoints = known.ports.iter().flat_map(|port| &port.endpoints);
-                let mut there = endpoints.filter(|endpoint| endpoint.address == address);
-                names.extend(there.next().map(|endpoint| format!("{}.{}", endpoint.label(), suffix())));
+                let mut matching = endpoints.filter(|endpoint| endpoint.address == address);
+                names.extend(matching.next().map(|endpoint| format!("{}.{}", endpoint.label(), suffix())));
             }
         }
         names.sort_unstable();
@@ -188,19 +188,19 @@ impl Names {
             return Entry::Answer(Answer::Hosts(vec![host]));
         }
         if self.domain.is_empty() {
-            return Entry::Answer(Answer::Outside);
+            return Entry::Answer(Answer::External);
         }
         if name == self.domain {
             return Entry::Answer(Answer::Hosts(Vec::new()));
         }
         match name.strip_suffix(&self.domain).and_then(|rest| rest.strip_suffix('.')) {
-            Some(relative) => self.relative(relative),
-            None => Entry::Answer(Answer::Outside),
+            Some(relative) => self.relative_entry(relative),
+            None => Entry::Answer(Answer::External),
         }
     }
 
     /// A name relative to the cluster's domain.
-    fn relative(&self, name: &str) -> Entry<'_> {
+    fn relative_entry(&self, name: &str) -> Entry<'_> {
         let labels: Vec<&str> = name.split('.').collect();
         let (selector, service, namespace) = match labels.as_slice() {
             // There are only names below these, but for a text that `dns` knows.
@@ -210,30 +210,30 @@ impl Names {
             }
             // Of any address, whoever has it.
             [address, _, "pod"] => {
-                let host = undashed(address).map(|address| Host { address, port: 0, endpoint: None });
-                return Entry::Answer(host.map_or(Answer::Missing, |host| Answer::Hosts(vec![host])));
+                let host = parse_dashed_ip(address).map(|address| Host { address, port: 0, endpoint: None });
+                return Entry::Answer(host.map_or(Answer::NxDomain, |host| Answer::Hosts(vec![host])));
             }
             ["ns", "dns"] => match &self.server {
                 Some((namespace, service)) => (Selector::All, service.as_str(), namespace.as_str()),
-                None => return Entry::Answer(Answer::Missing),
+                None => return Entry::Answer(Answer::NxDomain),
             },
             [service, namespace, "svc"] => (Selector::All, *service, *namespace),
             [host, service, namespace, "svc"] => (Selector::Endpoint(host), *service, *namespace),
             [port, protocol, service, namespace, "svc"] => {
-                match (port.strip_prefix('_'), transport(protocol)) {
+                match (port.strip_prefix('_'), parse_protocol(protocol)) {
                     (Some(port), Some(protocol)) => (Selector::Port(port, protocol), *service, *namespace),
-                    _ => return Entry::Answer(Answer::Missing),
+                    _ => return Entry::Answer(Answer::NxDomain),
                 }
             }
-            _ => return Entry::Answer(Answer::Missing),
+            _ => return Entry::Answer(Answer::NxDomain),
         };
         match (self.service(namespace, service), selector) {
             (Some(ServiceNames { external_name: Some(target), .. }), Selector::All) => Entry::Alias(target),
             (Some(names), _) => match names.hosts(selector) {
-                hosts if hosts.is_empty() => Entry::Answer(Answer::Missing),
+                hosts if hosts.is_empty() => Entry::Answer(Answer::NxDomain),
                 hosts => Entry::Answer(Answer::Hosts(hosts)),
             },
-            (None, _) => Entry::Answer(Answer::Missing),
+            (None, _) => Entry::Answer(Answer::NxDomain),
         }
     }
 }
@@ -241,18 +241,18 @@ impl Names {
 impl ServiceNames {
     /// Each of them once for each port that it has.
     fn hosts(&self, selector: Selector<'_>) -> Vec<Host<'_>> {
-        let is_meant = |port: &&PortNames| match selector {
+        let is_selected = |port: &&PortNames| match selector {
             Selector::Port(name, protocol) => port.name == name && port.protocol == protocol,
             Selector::All | Selector::Endpoint(_) => true,
         };
-        let ports = self.ports.iter().filter(is_meant);
+        let ports = self.ports.iter().filter(is_selected);
         if self.cluster_ips.is_empty() || matches!(selector, Selector::Endpoint(_)) {
             let endpoints = ports.flat_map(|port| &port.endpoints);
             let endpoints = endpoints.filter(|endpoint| match selector {
-                Selector::Endpoint(name) => endpoint.is_called(name),
+                Selector::Endpoint(name) => endpoint.has_label(name),
                 Selector::All | Selector::Port(..) => true,
             });
-            return endpoints.map(Host::at).collect();
+            return endpoints.map(Host::from_endpoint).collect();
         }
         let own = |port: u16| {
             self.cluster_ips.iter().map(move |address| Host { address: *address, port, endpoint: None })
@@ -274,16 +274,16 @@ impl NamedEndpoint {
         if dashed.ends_with('-') { dashed + "0" } else { dashed }
     }
 
-    fn is_called(&self, label: &str) -> bool {
+    fn has_label(&self, label: &str) -> bool {
         match &*self.hostname {
-            "" => undashed(label) == Some(self.address),
+            "" => parse_dashed_ip(label) == Some(self.address),
             hostname => hostname == label,
         }
     }
 }
 
 impl<'a> Host<'a> {
-    fn at(endpoint: &'a NamedEndpoint) -> Self {
+    fn from_endpoint(endpoint: &'a NamedEndpoint) -> Self {
         Self { address: endpoint.address, port: endpoint.port, endpoint: Some(endpoint) }
     }
 
@@ -294,11 +294,11 @@ impl<'a> Host<'a> {
 }
 
 /// The address that a label stands for, with dashes for its dots or colons.
-fn undashed(label: &str) -> Option<IpAddr> {
+fn parse_dashed_ip(label: &str) -> Option<IpAddr> {
     label.replace('-', ".").parse().or_else(|_| label.replace('-', ":").parse()).ok()
 }
 
-fn transport(label: &str) -> Option<Protocol> {
+fn parse_protocol(label: &str) -> Option<Protocol> {
     match label {
         "_tcp" => Some(Protocol::Tcp),
         "_udp" => Some(Protocol::Udp),
@@ -315,7 +315,7 @@ mod tests {
 
     /// What a pod of the namespace finds.
     fn look_up(names: &Names, name: &str, namespace: &str) -> String {
-        let candidates = Resolver::of_namespace(namespace, names.domain()).candidates(name);
+        let candidates = Resolver::for_namespace(namespace, names.domain()).candidates(name);
         let mut found = candidates.iter().map(|name| text(&names.resolve(name)));
         let last = found.next_back().unwrap();
         found.find(|found| !matches!(found.as_str(), "missing" | "" | "?")).unwrap_or(last)
@@ -325,8 +325,8 @@ mod tests {
         let mut words: Vec<String> = resolution.aliases.iter().map(|alias| format!("-> {alias}")).collect();
         match &resolution.answer {
             Answer::Hosts(hosts) => words.extend(hosts.iter().map(|host| host.address.to_string())),
-            Answer::Missing => words.push("missing".to_owned()),
-            Answer::Outside => words.push("?".to_owned()),
+            Answer::NxDomain => words.push("missing".to_owned()),
+            Answer::External => words.push("?".to_owned()),
         }
         words.join(" ")
     }
@@ -376,7 +376,7 @@ mod tests {
             assert_eq!(look_up(&names, name, namespace), expected, "{name} in {namespace}");
         }
         let cycle = names.resolve("cycle.default.svc.cluster.local");
-        assert!(matches!(cycle.answer, Answer::Missing) && cycle.aliases.len() == ALIASES_MAX);
+        assert!(matches!(cycle.answer, Answer::NxDomain) && cycle.aliases.len() == ALIASES_MAX);
     }
 
     #[test]
@@ -391,6 +391,6 @@ mod tests {
             assert_eq!(names.reverse(ip(address)).join(" "), expected, "{address}");
         }
         let endpoint = NamedEndpoint { address: ip("fd00::"), port: 1, hostname: "".into() };
-        assert!(endpoint.label() == "fd00--0" && endpoint.is_called("fd00--0"));
+        assert!(endpoint.label() == "fd00--0" && endpoint.has_label("fd00--0"));
     }
 }

@@ -69,7 +69,7 @@ impl PipeEnd {
         }
         let mut direction = self.incoming().lock();
         if !direction.bytes.is_empty() {
-            direction.take(buf);
+            direction.read_into(buf);
             let writer = direction.writer.take();
             drop(direction);
             wake(writer);
@@ -79,7 +79,7 @@ impl PipeEnd {
             Some(Ended::Finished) => Poll::Ready(Ok(())),
             Some(Ended::Reset) => Poll::Ready(Err(reset())),
             None => {
-                remember(&mut direction.reader, cx);
+                register_waker(&mut direction.reader, cx);
                 Poll::Pending
             }
         }
@@ -102,20 +102,20 @@ impl PipeEnd {
         if direction.ended.is_some() {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        let room = PIPE_BYTES_MAX - direction.bytes.len();
-        if room == 0 {
-            remember(&mut direction.writer, cx);
+        let available = PIPE_BYTES_MAX - direction.bytes.len();
+        if available == 0 {
+            register_waker(&mut direction.writer, cx);
             return Poll::Pending;
         }
-        let count = room.min(length);
+        let count = available.min(length);
         // A power of two, as the limit is: the write that fills the pipe up then moves nothing.
-        let held = direction.bytes.len();
-        direction.bytes.reserve_exact((held + count).next_power_of_two() - held);
-        let mut left = count;
+        let buffered = direction.bytes.len();
+        direction.bytes.reserve_exact((buffered + count).next_power_of_two() - buffered);
+        let mut remaining = count;
         for part in parts {
-            let taken = &part[..part.len().min(left)];
+            let taken = &part[..part.len().min(remaining)];
             direction.bytes.extend(taken);
-            left -= taken.len();
+            remaining -= taken.len();
         }
         let reader = direction.reader.take();
         drop(direction);
@@ -173,7 +173,7 @@ impl Drop for PipeEnd {
 }
 
 impl Direction {
-    fn take(&mut self, buf: &mut ReadBuf<'_>) {
+    fn read_into(&mut self, buf: &mut ReadBuf<'_>) {
         let (first, second) = self.bytes.as_slices();
         let from_first = first.len().min(buf.remaining());
         buf.put_slice(&first[..from_first]);
@@ -192,7 +192,7 @@ fn reset() -> io::Error {
     io::ErrorKind::ConnectionReset.into()
 }
 
-fn remember(slot: &mut Option<Waker>, cx: &Context<'_>) {
+fn register_waker(slot: &mut Option<Waker>, cx: &Context<'_>) {
     match slot {
         Some(waker) => waker.clone_from(cx.waker()),
         None => *slot = Some(cx.waker().clone()),

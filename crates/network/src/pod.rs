@@ -15,7 +15,7 @@ use crate::stream::Stream;
 
 /// Connections of a pod to the name server, and questions that it has that one ask others, at a time. Beyond it both
 /// are refused, so that other pods find room.
-pub(crate) const QUESTIONS_MAX: usize = 64;
+pub(crate) const DNS_CONCURRENCY_MAX: usize = 64;
 
 /// A sandbox that joins the network.
 #[derive(Debug, Clone, Default)]
@@ -42,7 +42,7 @@ pub struct AttachSpec {
     pub host_ports: Vec<HostPort>,
     /// Whether the pod has the host's network: where it listens on TCP the host does, and it may connect to
     /// whatever the host may, loopback too.
-    pub shares_host: bool,
+    pub host_network: bool,
 }
 
 /// A port of the host network that leads to a pod.
@@ -61,7 +61,7 @@ pub struct HostPort {
 
 impl HostPort {
     /// The address that a node with `node_ip` listens at for it.
-    pub(crate) fn listens_at(&self, node_ip: IpAddr) -> IpAddr {
+    pub(crate) fn bind_address(&self, node_ip: IpAddr) -> IpAddr {
         self.address.filter(|address| !address.is_unspecified()).unwrap_or(node_ip)
     }
 }
@@ -77,7 +77,7 @@ pub(crate) struct Pod {
     /// Empty where no policy concerns the pod.
     pub(crate) conntrack: ConntrackTable,
     /// Places for what the pod has the name server ask others, and for its connections to it.
-    pub(crate) questions: Arc<Semaphore>,
+    pub(crate) dns_permits: Arc<Semaphore>,
     /// Keep its host ports open.
     pub(crate) host_ports: Mutex<Vec<DropGuard>>,
 }
@@ -86,8 +86,8 @@ impl Pod {
     pub(crate) fn new(spec: AttachSpec, ip: IpAddr) -> Self {
         let (ports, datagram_ports) = (Ports::new(), Ports::new());
         let conntrack = ConntrackTable::default();
-        let questions = Arc::new(Semaphore::new(QUESTIONS_MAX));
-        Self { spec, ip, ports, datagram_ports, conntrack, questions, host_ports: Mutex::default() }
+        let dns_permits = Arc::new(Semaphore::new(DNS_CONCURRENCY_MAX));
+        Self { spec, ip, ports, datagram_ports, conntrack, dns_permits, host_ports: Mutex::default() }
     }
 
     /// Whether somebody in the pod has a socket at an address: for datagrams, or for connections.
@@ -105,7 +105,7 @@ impl Pod {
 
     /// The address under which the pod itself is met at `to`, one of its own: connecting
     /// to the unspecified address is connecting to loopback.
-    pub(crate) fn own_address(to: IpAddr) -> IpAddr {
+    pub(crate) fn loopback_if_unspecified(to: IpAddr) -> IpAddr {
         match to {
             IpAddr::V4(v4) if v4.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
             IpAddr::V6(v6) if v6.is_unspecified() => Ipv6Addr::LOCALHOST.into(),

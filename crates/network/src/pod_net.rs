@@ -17,7 +17,7 @@ use crate::stream::Stream;
 use crate::traffic::Traffic;
 
 /// How often another port is chosen for a pod that shares the host's network, since somebody there has the last.
-const SHARED_PORT_RETRIES_MAX: usize = 16;
+const HOST_BIND_RETRIES_MAX: usize = 16;
 
 /// The network as one sandbox has it. Clones are the same sandbox.
 #[derive(Clone)]
@@ -55,9 +55,9 @@ impl PodNet {
     /// # Errors
     /// [`Error::NoRuntime`] outside of a Tokio runtime.
     pub fn isolated() -> Result<Self, Error> {
-        let nowhere = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let fabric = Fabric::new(Config::new("isolated", nowhere))?;
-        let net = Self::new(fabric, Arc::new(Pod::new(AttachSpec::default(), nowhere)));
+        let localhost = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let fabric = Fabric::new(Config::new("isolated", localhost))?;
+        let net = Self::new(fabric, Arc::new(Pod::new(AttachSpec::default(), localhost)));
         net.detach();
         Ok(net)
     }
@@ -79,12 +79,12 @@ impl PodNet {
     /// # Errors
     /// [`Error::AddressInUse`], [`Error::AddressNotAvailable`], [`Error::PortsExhausted`],
     /// [`Error::Detached`].
-    pub fn bind(&self, address: IpAddr, port: u16) -> Result<Bound, Error> {
+    pub fn bind(&self, address: IpAddr, port: u16) -> Result<BoundSocket, Error> {
         if !self.pod.owns(address) {
             return Err(Error::AddressNotAvailable(address));
         }
         let lease = self.pod.ports.bind(address, port)?;
-        Ok(Bound { net: self.clone(), lease })
+        Ok(BoundSocket { net: self.clone(), lease })
     }
 
     /// A socket for datagrams at one of the pod's own addresses, as [`PodNet::bind`] has them.
@@ -101,7 +101,7 @@ impl PodNet {
             DatagramSocket::new(self.fabric.clone(), Arc::clone(&self.pod), lease, self.traffic.clone())
         };
         let mut opened = open();
-        for _ in 0..SHARED_PORT_RETRIES_MAX {
+        for _ in 0..HOST_BIND_RETRIES_MAX {
             if port != 0 || !matches!(opened, Err(Error::HostPort { .. })) {
                 break;
             }
@@ -122,11 +122,11 @@ impl PodNet {
     /// # Errors
     /// As [`PodNet::bind`].
     pub fn listen(&self, address: Option<IpAddr>, port: u16) -> Result<Listener, Error> {
-        let every = match self.pod.ip {
+        let wildcard = match self.pod.ip {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         };
-        self.bind(address.unwrap_or(every), port)?.listen(BACKLOG_DEFAULT)
+        self.bind(address.unwrap_or(wildcard), port)?.listen(BACKLOG_DEFAULT)
     }
 
     /// Connects to a pod, a Service, the pod itself, or beyond the cluster.
@@ -163,12 +163,12 @@ impl fmt::Debug for PodNet {
 
 /// A bound port that neither listens nor is connected yet.
 #[derive(Debug)]
-pub struct Bound {
+pub struct BoundSocket {
     net: PodNet,
     lease: PortLease<Box<Stream>>,
 }
 
-impl Bound {
+impl BoundSocket {
     /// The bound address, with the port that was chosen.
     pub fn local_addr(&self) -> SocketAddr {
         (self.lease.address(), self.lease.port()).into()
@@ -183,8 +183,8 @@ impl Bound {
         let queue = self.lease.listen(backlog)?;
         let PodNet { fabric, pod, traffic } = self.net;
         let listening = SocketAddr::new(self.lease.address(), self.lease.port());
-        let shared = pod.spec.shares_host.then(|| fabric.share_port(&pod, listening)).transpose()?;
-        Ok(Listener { queue, lease: self.lease, traffic, _shared: shared })
+        let host_port = pod.spec.host_network.then(|| fabric.listen_on_host(&pod, listening)).transpose()?;
+        Ok(Listener { queue, lease: self.lease, traffic, _host_port: host_port })
     }
 
     /// Connects from this port.
@@ -205,7 +205,7 @@ pub struct Listener {
     lease: PortLease<Box<Stream>>,
     traffic: Option<Arc<Traffic>>,
     /// Keeps the host's port open where the pod shares its network.
-    _shared: Option<DropGuard>,
+    _host_port: Option<DropGuard>,
 }
 
 impl Listener {
@@ -227,7 +227,7 @@ impl Listener {
         loop {
             let next = ready!(self.queue.poll_recv(cx)).ok_or(Error::Detached)?;
             // One that cannot be watched is closed, and its client may come again.
-            if let Ok(stream) = next.adopted() {
+            if let Ok(stream) = next.into_current_runtime() {
                 return Poll::Ready(Ok(stream.counted(self.traffic.as_ref())));
             }
         }

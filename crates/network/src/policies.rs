@@ -43,7 +43,7 @@ struct Rule {
 
 #[derive(Debug)]
 struct Peers {
-    everybody: bool,
+    allow_all: bool,
     addresses: HashSet<IpAddr>,
     /// Each with what does not count of it.
     blocks: Vec<(IpNet, Vec<IpNet>)>,
@@ -71,7 +71,7 @@ pub(crate) struct Flow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Allowed,
-    Refused,
+    Denied,
     /// There are policies where the pod is, and it is newer than what is known of them.
     Undecided,
 }
@@ -80,9 +80,9 @@ impl Policies {
     /// Reads what a sync says.
     pub(crate) fn build(request: &wire::Policies) -> Result<Self, Error> {
         let peers =
-            request.peers.iter().map(|set| peers(set).map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
+            request.peers.iter().map(|set| parse_peers(set).map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
         let read = |isolation: &Option<wire::Isolation>| {
-            isolation.as_ref().map(|isolation| rules(isolation, &peers)).transpose()
+            isolation.as_ref().map(|isolation| parse_rules(isolation, &peers)).transpose()
         };
         let mut namespaces: HashMap<String, HashMap<String, PodPolicy>> =
             request.namespaces.iter().map(|name| (name.clone(), HashMap::new())).collect();
@@ -96,8 +96,8 @@ impl Policies {
 
     /// Whether traffic of the pod may have to be refused.
     pub(crate) fn may_restrict(&self, pod: &AttachSpec) -> bool {
-        let is_held = |held: &PodPolicy| held.ingress.is_some() || held.egress.is_some();
-        self.neighbours(pod).is_some_and(|pods| known(pods, pod).is_none_or(is_held))
+        let is_isolated = |policy: &PodPolicy| policy.ingress.is_some() || policy.egress.is_some();
+        self.namespace_policies(pod).is_some_and(|pods| pod_policy(pods, pod).is_none_or(is_isolated))
     }
 
     /// Judges traffic of a pod of this node.
@@ -109,75 +109,76 @@ impl Policies {
     /// reach the cluster's name server. Where users run their own, if it may reach anybody where names are asked for.
     pub(crate) fn evaluate_external_dns(&self, pod: &AttachSpec, server: Option<IpAddr>) -> Verdict {
         self.verdict(pod, Direction::Egress, |rule| {
-            let is_for_names = rule.is_for(Protocol::Udp, DNS_PORT) || rule.is_for(Protocol::Tcp, DNS_PORT);
-            is_for_names && server.is_none_or(|server| rule.peers.contain(&server))
+            let allows_dns =
+                rule.matches_port(Protocol::Udp, DNS_PORT) || rule.matches_port(Protocol::Tcp, DNS_PORT);
+            allows_dns && server.is_none_or(|server| rule.peers.contains(&server))
         })
     }
 
     fn verdict(&self, pod: &AttachSpec, direction: Direction, allows: impl Fn(&Rule) -> bool) -> Verdict {
-        let Some(pods) = self.neighbours(pod) else { return Verdict::Allowed };
-        let Some(held) = known(pods, pod) else { return Verdict::Undecided };
+        let Some(pods) = self.namespace_policies(pod) else { return Verdict::Allowed };
+        let Some(policy) = pod_policy(pods, pod) else { return Verdict::Undecided };
         let rules = match direction {
-            Direction::Ingress => &held.ingress,
-            Direction::Egress => &held.egress,
+            Direction::Ingress => &policy.ingress,
+            Direction::Egress => &policy.egress,
         };
         match rules {
-            Some(rules) if !rules.iter().any(&allows) => Verdict::Refused,
+            Some(rules) if !rules.iter().any(&allows) => Verdict::Denied,
             _ => Verdict::Allowed,
         }
     }
 
     /// The pods of the pod's namespace, if that has policies and the pod is one for them.
-    fn neighbours(&self, pod: &AttachSpec) -> Option<&HashMap<String, PodPolicy>> {
-        self.namespaces.get(&pod.namespace).filter(|_| !pod.shares_host)
+    fn namespace_policies(&self, pod: &AttachSpec) -> Option<&HashMap<String, PodPolicy>> {
+        self.namespaces.get(&pod.namespace).filter(|_| !pod.host_network)
     }
 }
 
-fn known<'a>(pods: &'a HashMap<String, PodPolicy>, pod: &AttachSpec) -> Option<&'a PodPolicy> {
-    pods.get(&pod.pod_name).filter(|held| held.uid == pod.pod_uid)
+fn pod_policy<'a>(pods: &'a HashMap<String, PodPolicy>, pod: &AttachSpec) -> Option<&'a PodPolicy> {
+    pods.get(&pod.pod_name).filter(|policy| policy.uid == pod.pod_uid)
 }
 
 impl Rule {
     fn allows(&self, flow: &Flow) -> bool {
-        self.is_for(flow.protocol, flow.port) && self.peers.contain(&flow.peer)
+        self.matches_port(flow.protocol, flow.port) && self.peers.contains(&flow.peer)
     }
 
-    fn is_for(&self, protocol: Protocol, port: u16) -> bool {
+    fn matches_port(&self, protocol: Protocol, port: u16) -> bool {
         self.ports.is_empty() || self.ports.iter().any(|(of, ports)| *of == protocol && ports.contains(&port))
     }
 }
 
 impl Peers {
-    fn contain(&self, address: &IpAddr) -> bool {
+    fn contains(&self, address: &IpAddr) -> bool {
         let is_within = |(range, except): &(IpNet, Vec<IpNet>)| {
             range.contains(address) && !except.iter().any(|part| part.contains(address))
         };
-        self.everybody || self.addresses.contains(address) || self.blocks.iter().any(is_within)
+        self.allow_all || self.addresses.contains(address) || self.blocks.iter().any(is_within)
     }
 }
 
-fn peers(set: &wire::Peers) -> Result<Peers, Error> {
+fn parse_peers(set: &wire::Peers) -> Result<Peers, Error> {
     let block = |block: &wire::IpBlock| -> Result<(IpNet, Vec<IpNet>), Error> {
         Ok((parse(&block.range)?, parse_all(&block.except)?))
     };
     Ok(Peers {
-        everybody: set.everybody,
+        allow_all: set.everybody,
         addresses: parse_all::<IpAddr>(&set.addresses)?.into_iter().collect(),
         blocks: set.blocks.iter().map(block).collect::<Result<_, Error>>()?,
     })
 }
 
-fn rules(isolation: &wire::Isolation, peers: &[Arc<Peers>]) -> Result<Vec<Rule>, Error> {
+fn parse_rules(isolation: &wire::Isolation, peers: &[Arc<Peers>]) -> Result<Vec<Rule>, Error> {
     let rule = |rule: &wire::PolicyRule| -> Result<Rule, Error> {
         let unknown = || Error::InvalidRequest(format!("there are no peers {}", rule.peers));
         let position = usize::try_from(rule.peers).map_err(|_| unknown())?;
         let peers = peers.get(position).cloned().ok_or_else(unknown)?;
-        Ok(Rule { peers, ports: rule.ports.iter().map(ports).collect::<Result<_, Error>>()? })
+        Ok(Rule { peers, ports: rule.ports.iter().map(parse_ports).collect::<Result<_, Error>>()? })
     };
     isolation.rules.iter().map(rule).collect()
 }
 
-fn ports(range: &wire::PortRange) -> Result<(Protocol, RangeInclusive<u16>), Error> {
+fn parse_ports(range: &wire::PortRange) -> Result<(Protocol, RangeInclusive<u16>), Error> {
     let invalid = || Error::InvalidRequest(format!("ports {} to {}", range.first, range.last));
     let number = |port: u32| u16::try_from(port).map_err(|_| invalid());
     Ok((range.protocol(), number(range.first)?..=number(range.last)?))
@@ -229,16 +230,16 @@ mod tests {
     fn rules_are_for_who_is_isolated() {
         let policies = Policies::build(&request()).unwrap();
         let (web, new) = (pod("default", "web"), pod("default", "new"));
-        let sharing = AttachSpec { shares_host: true, ..new.clone() };
+        let sharing = AttachSpec { host_network: true, ..new.clone() };
         let successor = AttachSpec { pod_uid: "other".into(), ..web.clone() };
         let rows = [
             (&web, "10.128.0.9", Protocol::Tcp, 80, Verdict::Allowed),
             (&web, "10.128.0.9", Protocol::Tcp, 81, Verdict::Allowed),
-            (&web, "10.128.0.9", Protocol::Tcp, 82, Verdict::Refused),
-            (&web, "10.128.0.9", Protocol::Udp, 80, Verdict::Refused),
-            (&web, "10.128.0.8", Protocol::Tcp, 80, Verdict::Refused),
+            (&web, "10.128.0.9", Protocol::Tcp, 82, Verdict::Denied),
+            (&web, "10.128.0.9", Protocol::Udp, 80, Verdict::Denied),
+            (&web, "10.128.0.8", Protocol::Tcp, 80, Verdict::Denied),
             (&web, "192.0.2.1", Protocol::Tcp, 80, Verdict::Allowed),
-            (&web, "192.0.2.0", Protocol::Tcp, 80, Verdict::Refused),
+            (&web, "192.0.2.0", Protocol::Tcp, 80, Verdict::Denied),
             (&pod("default", "free"), "10.128.0.8", Protocol::Tcp, 80, Verdict::Allowed),
             (&pod("other", "web"), "10.128.0.8", Protocol::Tcp, 80, Verdict::Allowed),
             (&new, "10.128.0.9", Protocol::Tcp, 80, Verdict::Undecided),
@@ -266,10 +267,10 @@ mod tests {
         // The peers of the rules are 10.128.0.9 and some outside.
         let (there, elsewhere) = (Some([10, 128, 0, 9].into()), Some([10, 0, 0, 10].into()));
         for (rules, server, want) in [
-            (vec![], there, Verdict::Refused),
-            (vec![rule(vec![range(443)])], there, Verdict::Refused),
+            (vec![], there, Verdict::Denied),
+            (vec![rule(vec![range(443)])], there, Verdict::Denied),
             (vec![rule(vec![range(443)]), rule(vec![range(53)])], there, Verdict::Allowed),
-            (vec![rule(vec![range(53)])], elsewhere, Verdict::Refused),
+            (vec![rule(vec![range(53)])], elsewhere, Verdict::Denied),
             (vec![rule(vec![range(53)])], None, Verdict::Allowed),
             (vec![rule(vec![])], there, Verdict::Allowed),
         ] {
@@ -293,7 +294,7 @@ mod tests {
             protocol: Protocol::Tcp,
             port: 80,
         };
-        assert_eq!(policies.evaluate(&pod("default", "web"), &flow), Verdict::Refused);
+        assert_eq!(policies.evaluate(&pod("default", "web"), &flow), Verdict::Denied);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! How a pod completes the names that it looks up, as its `/etc/resolv.conf` tells it.
 
 /// Dots from which on a name is first tried as it is, in pods that leave their resolver to the cluster.
-const NDOTS_OF_CLUSTER: usize = 5;
+const CLUSTER_NDOTS: usize = 5;
 
 /// A pod's resolver, as resolv.conf(5) has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,12 +15,12 @@ pub struct Resolver {
 impl Resolver {
     /// That of the pods of a namespace, unless they say otherwise: services of their own namespace come
     /// first, then all services, then the whole cluster. Without a domain there is nothing to complete.
-    pub(crate) fn of_namespace(namespace: &str, domain: &str) -> Self {
+    pub(crate) fn for_namespace(namespace: &str, domain: &str) -> Self {
         let searches = match domain {
             "" => Vec::new(),
             _ => vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()],
         };
-        Self { searches, ndots: NDOTS_OF_CLUSTER }
+        Self { searches, ndots: CLUSTER_NDOTS }
     }
 
     /// The absolute names that `name` may mean, in lower case and in their order. A final dot makes it
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn names_are_completed_as_resolv_conf_says() {
         let own = Resolver { searches: vec!["Example.org.".to_owned(), ".".to_owned()], ndots: 1 };
-        let cluster = Resolver::of_namespace("ns", "local");
+        let cluster = Resolver::for_namespace("ns", "local");
         let cases = [
             (&own, "db", "db.example.org db"),
             (&own, "DB.a", "db.a db.a.example.org"),
@@ -57,7 +57,7 @@ mod tests {
                 "1.2.3.4.5.6",
                 "1.2.3.4.5.6 1.2.3.4.5.6.ns.svc.local 1.2.3.4.5.6.svc.local 1.2.3.4.5.6.local",
             ),
-            (&Resolver::of_namespace("ns", ""), "db", "db"),
+            (&Resolver::for_namespace("ns", ""), "db", "db"),
         ];
         for (resolver, name, expected) in cases {
             assert_eq!(resolver.candidates(name).join(" "), expected, "{name}");

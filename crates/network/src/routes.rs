@@ -17,7 +17,7 @@ use crate::load::Loads;
 use crate::names::{NamedEndpoint, Names, PortNames, ServiceNames};
 use crate::pod::AttachSpec;
 use crate::policies::{DNS_PORT, Policies, Verdict};
-use crate::service::{Activation, Candidate, Endpoints, Policy, PortId, PortRoute, usable};
+use crate::service::{Activation, Candidate, Endpoints, PortId, PortRoute, TrafficPolicy, usable_endpoints};
 
 /// Everything that the fabric routes by.
 #[derive(Debug, Default)]
@@ -28,15 +28,15 @@ pub(crate) struct Routes {
     /// The same for datagrams.
     pub(crate) datagram_node_ports: BTreeMap<u16, Arc<PortRoute>>,
     /// Node ports of protocols that the fabric does not carry.
-    pub(crate) foreign_node_ports: Vec<wire::PortProblem>,
+    pub(crate) unsupported_node_ports: Vec<wire::PortProblem>,
     /// Where load balancers listen on the host network: at this node's address, or at one of their own.
     pub(crate) load_balancers: BTreeMap<(Protocol, SocketAddr), Arc<PortRoute>>,
     pub(crate) policies: Arc<Policies>,
     /// Services that scale to zero, by namespace and name.
     activated: HashMap<(String, String), ActivatedService>,
-    virtuals: HashMap<SocketAddr, Arc<PortRoute>>,
+    tcp_services: HashMap<SocketAddr, Arc<PortRoute>>,
     /// Those for datagrams.
-    datagrams: HashMap<SocketAddr, Arc<PortRoute>>,
+    udp_services: HashMap<SocketAddr, Arc<PortRoute>>,
     service_ips: HashSet<IpAddr>,
     /// By first address; pod ranges do not overlap.
     nodes: BTreeMap<IpAddr, (IpNet, Arc<NodeRoute>)>,
@@ -105,7 +105,7 @@ impl Routes {
             routes.add_load_balancer(service, node.address)?;
         }
         for service in &request.services {
-            routes.add_claims(service)?;
+            routes.add_external_ips(service)?;
         }
         Ok(routes)
     }
@@ -132,34 +132,37 @@ impl Routes {
 
     /// The Service port at a cluster address.
     pub(crate) fn service(&self, to: &SocketAddr) -> Option<&Arc<PortRoute>> {
-        self.virtuals.get(to)
+        self.tcp_services.get(to)
     }
 
     /// The Service port for datagrams at a cluster address.
     pub(crate) fn datagram_service(&self, to: &SocketAddr) -> Option<&Arc<PortRoute>> {
-        self.datagrams.get(to)
+        self.udp_services.get(to)
     }
 
     /// The Service port behind a socket of the host: a node port, else a load balancer's, else one that a Service
     /// claims at the node's address.
-    pub(crate) fn at_host(
+    pub(crate) fn service_at_host(
         &self,
         protocol: Protocol,
         node: IpAddr,
         at: SocketAddr,
     ) -> Option<&Arc<PortRoute>> {
         let (node_ports, claims) = match protocol {
-            Protocol::Udp => (&self.datagram_node_ports, &self.datagrams),
-            _ => (&self.node_ports, &self.virtuals),
+            Protocol::Udp => (&self.datagram_node_ports, &self.udp_services),
+            _ => (&self.node_ports, &self.tcp_services),
         };
         let node_port = node_ports.get(&at.port()).filter(|_| at.ip() == node);
         node_port.or_else(|| self.load_balancers.get(&(protocol, at))).or_else(|| claims.get(&at))
     }
 
     /// Every Service port at one address.
-    pub(crate) fn all_at(&self, address: IpAddr) -> impl Iterator<Item = ((Protocol, u16), &Arc<PortRoute>)> {
-        let streams = self.virtuals.iter().map(|(to, route)| (Protocol::Tcp, to, route));
-        let datagrams = self.datagrams.iter().map(|(to, route)| (Protocol::Udp, to, route));
+    pub(crate) fn service_ports_at(
+        &self,
+        address: IpAddr,
+    ) -> impl Iterator<Item = ((Protocol, u16), &Arc<PortRoute>)> {
+        let streams = self.tcp_services.iter().map(|(to, route)| (Protocol::Tcp, to, route));
+        let datagrams = self.udp_services.iter().map(|(to, route)| (Protocol::Udp, to, route));
         let here = streams.chain(datagrams).filter(move |(_, to, _)| to.ip() == address);
         here.map(|(protocol, to, route)| ((protocol, to.port()), route))
     }
@@ -175,13 +178,13 @@ impl Routes {
     }
 
     /// The node whose pod range holds the address.
-    pub(crate) fn node_of(&self, address: &IpAddr) -> Option<&Arc<NodeRoute>> {
+    pub(crate) fn node_by_pod_ip(&self, address: &IpAddr) -> Option<&Arc<NodeRoute>> {
         let (_, (range, node)) = self.nodes.range(..=*address).next_back()?;
         range.contains(address).then_some(node)
     }
 
     /// The node whose tunnel ends at an address: its own, as its pods know it.
-    pub(crate) fn node_at(&self, address: IpAddr) -> Option<&Arc<NodeRoute>> {
+    pub(crate) fn node_by_ip(&self, address: IpAddr) -> Option<&Arc<NodeRoute>> {
         let is_there =
             |node: &NodeRoute| node.tunnel_address.parse().is_ok_and(|at: SocketAddr| at.ip() == address);
         self.nodes.values().map(|(_, node)| node).find(|node| is_there(node))
@@ -193,7 +196,7 @@ impl Routes {
     }
 
     fn states(&self) -> HashMap<&PortId, &Arc<PortRoute>> {
-        self.virtuals.values().chain(self.node_ports.values()).map(|route| (&route.id, route)).collect()
+        self.tcp_services.values().chain(self.node_ports.values()).map(|route| (&route.id, route)).collect()
     }
 
     fn add_service(
@@ -204,7 +207,7 @@ impl Routes {
         states: &HashMap<&PortId, &Arc<PortRoute>>,
     ) -> Result<(), Error> {
         let cluster_ips = ips(&service.cluster_ips)?;
-        self.names.add(&service.namespace, &service.name, names_of(service, &cluster_ips)?);
+        self.names.add(&service.namespace, &service.name, service_names(service, &cluster_ips)?);
         if service.is_name_server {
             self.names.set_server(&service.namespace, &service.name);
         }
@@ -221,14 +224,14 @@ impl Routes {
                     let route = Arc::new(port_route(service, wire_port, node, &HashMap::new())?);
                     ports.push((Protocol::Udp, Arc::clone(&route)));
                     let at = |address: &IpAddr| ((*address, route.id.port).into(), Arc::clone(&route));
-                    self.datagrams.extend(cluster_ips.iter().map(at));
+                    self.udp_services.extend(cluster_ips.iter().map(at));
                     if wire_port.node_port != 0 {
                         self.datagram_node_ports.insert(port(wire_port.node_port)?, route);
                     }
                     continue;
                 }
                 Ok(Protocol::Sctp) => {
-                    self.foreign_node_ports.extend(not_carried(service, wire_port));
+                    self.unsupported_node_ports.extend(unsupported_node_port(service, wire_port));
                     continue;
                 }
                 Ok(Protocol::Unspecified) | Err(_) => {
@@ -243,7 +246,7 @@ impl Routes {
             let route = Arc::new(PortRoute { activation: activation.clone(), ..route });
             ports.push((Protocol::Tcp, Arc::clone(&route)));
             for address in &cluster_ips {
-                self.virtuals.insert((*address, route.id.port).into(), Arc::clone(&route));
+                self.tcp_services.insert((*address, route.id.port).into(), Arc::clone(&route));
             }
             if wire_port.node_port != 0 {
                 self.node_ports.insert(port(wire_port.node_port)?, route);
@@ -271,29 +274,29 @@ impl Routes {
     /// Notes where this node listens for a Service's load balancer, and leads pods from its virtual addresses to its
     /// endpoints. The addresses of nodes are not diverted so: what else listens there stays reachable for pods.
     fn add_load_balancer(&mut self, service: &wire::Service, node_address: IpAddr) -> Result<(), Error> {
-        let (Some(balancer), Some(own)) = (&service.load_balancer, service.cluster_ips.first()) else {
+        let (Some(balancer), Some(cluster_ip)) = (&service.load_balancer, service.cluster_ips.first()) else {
             return Ok(());
         };
         let source_ranges: Vec<IpNet> =
-            balancer.source_ranges.iter().map(|it| range(it)).collect::<Result<_, _>>()?;
+            balancer.source_ranges.iter().map(|it| parse_cidr(it)).collect::<Result<_, _>>()?;
         let is_here = ips(&balancer.node_addresses)?.contains(&node_address);
-        let mut virtuals = ips(&balancer.virtual_addresses)?;
-        virtuals.retain(|address| !self.is_service_ip(address) && self.node_of(address).is_none());
+        let mut virtual_ips = ips(&balancer.virtual_addresses)?;
+        virtual_ips.retain(|address| !self.is_service_ip(address) && self.node_by_pod_ip(address).is_none());
         for wire_port in service.ports.iter().filter(|port| port.load_balanced) {
             let (protocol, number) = (wire_port.protocol(), port(wire_port.port)?);
             let table = match protocol {
-                Protocol::Tcp => &mut self.virtuals,
-                Protocol::Udp => &mut self.datagrams,
+                Protocol::Tcp => &mut self.tcp_services,
+                Protocol::Udp => &mut self.udp_services,
                 Protocol::Sctp | Protocol::Unspecified => continue,
             };
-            let Some(route) = table.get(&SocketAddr::new(ip(own)?, number)) else { continue };
+            let Some(route) = table.get(&SocketAddr::new(ip(cluster_ip)?, number)) else { continue };
             let route =
                 Arc::new(PortRoute { source_ranges: source_ranges.clone(), ..PortRoute::clone(route) });
             // With a Local policy, a node without endpoints leaves a virtual address to those that have some.
             let serves = !service.external_local
                 || route.activation.is_some()
                 || !route.endpoints.load().external.is_empty();
-            for at in virtuals.iter().map(|address| SocketAddr::new(*address, number)) {
+            for at in virtual_ips.iter().map(|address| SocketAddr::new(*address, number)) {
                 table.entry(at).or_insert_with(|| Arc::clone(&route));
                 if serves {
                     self.load_balancers.entry((protocol, at)).or_insert_with(|| Arc::clone(&route));
@@ -308,21 +311,21 @@ impl Routes {
 
     /// Leads the addresses outside of the cluster that a Service claims to where its own does. Nobody can
     /// claim what is the cluster's, and of two Services the first has an address and port.
-    fn add_claims(&mut self, service: &wire::Service) -> Result<(), Error> {
-        let Some(own) = service.cluster_ips.first() else { return Ok(()) };
-        let own = ip(own)?;
-        for claimed in &service.external_ips {
-            let claimed = ip(claimed)?;
-            if self.service_ips.contains(&claimed) || self.node_of(&claimed).is_some() {
+    fn add_external_ips(&mut self, service: &wire::Service) -> Result<(), Error> {
+        let Some(cluster_ip) = service.cluster_ips.first() else { return Ok(()) };
+        let cluster_ip = ip(cluster_ip)?;
+        for external_ip in &service.external_ips {
+            let external_ip = ip(external_ip)?;
+            if self.service_ips.contains(&external_ip) || self.node_by_pod_ip(&external_ip).is_some() {
                 continue;
             }
             for wire_port in &service.ports {
                 let number = port(wire_port.port)?;
-                let (from, to) = (SocketAddr::new(own, number), SocketAddr::new(claimed, number));
+                let (from, to) = (SocketAddr::new(cluster_ip, number), SocketAddr::new(external_ip, number));
                 if self.host_routes.contains_key(&to) {
                     continue;
                 }
-                for table in [&mut self.virtuals, &mut self.datagrams] {
+                for table in [&mut self.tcp_services, &mut self.udp_services] {
                     if let Some(route) = table.get(&from).cloned() {
                         table.entry(to).or_insert(route);
                     }
@@ -340,7 +343,7 @@ impl Routes {
         });
         self.nodes_by_name.insert(node.name.clone(), Arc::clone(&route));
         for text in &node.pod_cidrs {
-            let range = range(text)?;
+            let range = parse_cidr(text)?;
             self.nodes.insert(range.network(), (range, Arc::clone(&route)));
         }
         Ok(())
@@ -363,7 +366,7 @@ fn port_route(
         endpoints: Arc::new(ArcSwap::from_pointee(endpoints(service, wire_port, node)?)),
         activation: None,
         source_ranges: Vec::new(),
-        external_policy: Policy::local_if(service.external_local),
+        external_policy: TrafficPolicy::local_if(service.external_local),
         affinity: Duration::from_secs(service.affinity_timeout_s.into()),
         state: states.get(&id).map(|route| Arc::clone(&route.state)).unwrap_or_default(),
         id,
@@ -380,8 +383,8 @@ fn endpoints(service: &wire::Service, wire_port: &wire::ServicePort, node: &str)
         .map(|endpoint| candidate(endpoint, node, service.publish_not_ready))
         .collect::<Result<Vec<_>, _>>()?;
     Ok(Endpoints {
-        internal: usable(&candidates, Policy::local_if(service.internal_local)),
-        external: usable(&candidates, Policy::local_if(service.external_local)),
+        internal: usable_endpoints(&candidates, TrafficPolicy::local_if(service.internal_local)),
+        external: usable_endpoints(&candidates, TrafficPolicy::local_if(service.external_local)),
     })
 }
 
@@ -396,17 +399,17 @@ fn candidate(endpoint: &wire::Endpoint, node: &str, publish_not_ready: bool) -> 
 }
 
 /// What names say about a Service. A headless one without ports lists its endpoints under a port 0.
-fn names_of(service: &wire::Service, cluster_ips: &[IpAddr]) -> Result<ServiceNames, Error> {
+fn service_names(service: &wire::Service, cluster_ips: &[IpAddr]) -> Result<ServiceNames, Error> {
     let endpoint = |endpoint: &wire::Endpoint| -> Result<NamedEndpoint, Error> {
         let hostname = endpoint.hostname.to_ascii_lowercase().into();
-        Ok(NamedEndpoint { address: ip(&endpoint.address)?, port: port_or_none(endpoint.port)?, hostname })
+        Ok(NamedEndpoint { address: ip(&endpoint.address)?, port: port_or_zero(endpoint.port)?, hostname })
     };
     let port = |port: &wire::ServicePort| -> Result<PortNames, Error> {
         let endpoints = port.endpoints.iter().filter(|one| one.ready || service.publish_not_ready);
         Ok(PortNames {
             name: port.name.to_ascii_lowercase(),
             protocol: port.protocol(),
-            port: port_or_none(port.port)?,
+            port: port_or_zero(port.port)?,
             endpoints: endpoints.map(endpoint).collect::<Result<_, _>>()?,
         })
     };
@@ -417,7 +420,10 @@ fn names_of(service: &wire::Service, cluster_ips: &[IpAddr]) -> Result<ServiceNa
     })
 }
 
-fn not_carried(service: &wire::Service, wire_port: &wire::ServicePort) -> Option<wire::PortProblem> {
+fn unsupported_node_port(
+    service: &wire::Service,
+    wire_port: &wire::ServicePort,
+) -> Option<wire::PortProblem> {
     (wire_port.node_port != 0).then(|| wire::PortProblem {
         namespace: service.namespace.clone(),
         service: service.name.clone(),
@@ -436,19 +442,19 @@ fn ips(texts: &[String]) -> Result<Vec<IpAddr>, Error> {
     texts.iter().map(|text| ip(text)).collect()
 }
 
-fn range(text: &str) -> Result<IpNet, Error> {
+fn parse_cidr(text: &str) -> Result<IpNet, Error> {
     text.parse().map_err(|_| Error::InvalidRequest(format!("range {text:?}")))
 }
 
 fn port(number: u32) -> Result<u16, Error> {
-    match port_or_none(number)? {
+    match port_or_zero(number)? {
         0 => Err(Error::InvalidRequest("port 0".to_owned())),
         port => Ok(port),
     }
 }
 
 /// A port, or 0 where there is none.
-fn port_or_none(number: u32) -> Result<u16, Error> {
+fn port_or_zero(number: u32) -> Result<u16, Error> {
     u16::try_from(number).map_err(|_| Error::InvalidRequest(format!("port {number}")))
 }
 
@@ -523,27 +529,29 @@ mod tests {
         assert!(routes.node_ports.contains_key(&30080));
         let host = routes.host_route(&"10.127.255.1:6443".parse().unwrap());
         assert_eq!(host, Some("127.0.0.1:7000".parse().unwrap()));
-        let node = |address: &str| routes.node_of(&address.parse().unwrap()).map(|node| node.name.as_str());
+        let node =
+            |address: &str| routes.node_by_pod_ip(&address.parse().unwrap()).map(|node| node.name.as_str());
         assert_eq!(node("10.128.0.5"), Some("a"));
         assert_eq!(node("10.128.127.255"), Some("b"));
         assert_eq!(node("10.128.128.0"), None);
         assert_eq!(node("1.1.1.1"), None);
         assert_eq!(node("fd00::1"), None);
-        assert_eq!(routes.node_at("127.0.0.2".parse().unwrap()).unwrap().name, "b");
-        assert!(routes.node_at("127.0.0.3".parse().unwrap()).is_none());
+        assert_eq!(routes.node_by_ip("127.0.0.2".parse().unwrap()).unwrap().name, "b");
+        assert!(routes.node_by_ip("127.0.0.3".parse().unwrap()).is_none());
     }
 
     #[test]
     fn services_claim_addresses_outside_but_none_of_the_cluster() {
         let mut request = request();
-        let claimed = ["192.0.2.7", "10.0.0.9", "10.128.0.5", "10.127.255.1"];
-        request.services[0].external_ips = claimed.map(String::from).to_vec();
+        let external_ip = ["192.0.2.7", "10.0.0.9", "10.128.0.5", "10.127.255.1"];
+        request.services[0].external_ips = external_ip.map(String::from).to_vec();
         request.services[0].ports[0].port = 6443;
         let routes = build(&request).unwrap();
         let leads = |to: &str| routes.service(&to.parse().unwrap()).is_some();
         assert!(leads("192.0.2.7:6443") && leads("10.0.0.9:6443") && !leads("192.0.2.7:80"));
         assert!(!leads("10.128.0.5:6443") && !leads("10.127.255.1:6443"));
-        let outside: Vec<_> = routes.all_at("192.0.2.7".parse().unwrap()).map(|(port, _)| port).collect();
+        let outside: Vec<_> =
+            routes.service_ports_at("192.0.2.7".parse().unwrap()).map(|(port, _)| port).collect();
         assert_eq!(outside, [(Protocol::Tcp, 6443)]);
         assert!(!routes.is_service_ip(&"192.0.2.7".parse().unwrap()), "other ports are whose they were");
     }
@@ -589,10 +597,10 @@ mod tests {
         request.services[0].ports[0].protocol = Protocol::Sctp.into();
         let routes = build(&request).unwrap();
         assert!(routes.node_ports.is_empty() && routes.datagram_node_ports.is_empty());
-        assert_eq!(routes.foreign_node_ports[0].node_port, 30080);
+        assert_eq!(routes.unsupported_node_ports[0].node_port, 30080);
         request.services[0].ports[0].protocol = Protocol::Udp.into();
         let routes = build(&request).unwrap();
-        assert!(routes.node_ports.is_empty() && routes.foreign_node_ports.is_empty());
+        assert!(routes.node_ports.is_empty() && routes.unsupported_node_ports.is_empty());
         assert!(routes.datagram_node_ports.contains_key(&30080));
         let at = "10.0.0.9:80".parse().unwrap();
         assert!(routes.service(&at).is_none());

@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 
-use crate::load::Counter;
+use crate::load::LoadCounter;
 
 /// Clients that one Service port remembers for session affinity. Beyond it expired ones
 /// are forgotten, then the one unseen for longest.
@@ -38,12 +38,12 @@ pub(crate) struct Candidate {
 
 /// Whether endpoints of other nodes count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Policy {
+pub(crate) enum TrafficPolicy {
     Cluster,
     Local,
 }
 
-impl Policy {
+impl TrafficPolicy {
     pub(crate) fn local_if(local: bool) -> Self {
         if local { Self::Local } else { Self::Cluster }
     }
@@ -71,7 +71,7 @@ pub(crate) struct PortRoute {
     /// The clients that are admitted, at the address of a load balancer. Empty: all.
     pub(crate) source_ranges: Vec<IpNet>,
     /// A node port keeps the client's address where only local endpoints answer.
-    pub(crate) external_policy: Policy,
+    pub(crate) external_policy: TrafficPolicy,
     /// Zero: no session affinity.
     pub(crate) affinity: Duration,
     pub(crate) state: Arc<PortState>,
@@ -89,25 +89,25 @@ pub(crate) struct Endpoints {
 pub(crate) struct Activation {
     /// How long a connection may wait for an endpoint.
     pub(crate) timeout: Duration,
-    pub(crate) load: Arc<Counter>,
+    pub(crate) load: Arc<LoadCounter>,
 }
 
 /// What outlives a snapshot: whose turn it is, and who talked to whom.
 #[derive(Debug)]
 pub(crate) struct PortState {
-    turn: AtomicUsize,
-    sticky: Mutex<HashMap<IpAddr, Sticky>>,
+    next_index: AtomicUsize,
+    sticky: Mutex<HashMap<IpAddr, AffinityEntry>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Sticky {
+struct AffinityEntry {
     endpoint: SocketAddr,
-    seen: Instant,
+    last_seen: Instant,
 }
 
 /// The endpoints that may take connections under a policy.
-pub(crate) fn usable(endpoints: &[Candidate], policy: Policy) -> Vec<SocketAddr> {
-    let within = |candidate: &&Candidate| policy == Policy::Cluster || candidate.local;
+pub(crate) fn usable_endpoints(endpoints: &[Candidate], policy: TrafficPolicy) -> Vec<SocketAddr> {
+    let within = |candidate: &&Candidate| policy == TrafficPolicy::Cluster || candidate.local;
     let ready: Vec<SocketAddr> = endpoints
         .iter()
         .filter(within)
@@ -126,7 +126,7 @@ pub(crate) fn usable(endpoints: &[Candidate], policy: Policy) -> Vec<SocketAddr>
 }
 
 impl Endpoints {
-    fn of(&self, origin: Origin) -> &[SocketAddr] {
+    fn for_origin(&self, origin: Origin) -> &[SocketAddr] {
         match origin {
             Origin::Internal => &self.internal,
             Origin::External => &self.external,
@@ -142,20 +142,20 @@ impl PortRoute {
 
     /// Whether `client` may go on talking to an endpoint that was picked before.
     pub(crate) fn is_endpoint_usable(&self, origin: Origin, client: IpAddr, endpoint: SocketAddr) -> bool {
-        self.admits(client) && self.endpoints.load().of(origin).contains(&endpoint)
+        self.admits(client) && self.endpoints.load().for_origin(origin).contains(&endpoint)
     }
 
     /// The endpoint for a connection of `client`, if there is any and the client is admitted.
     pub(crate) fn pick(&self, origin: Origin, client: IpAddr, now: Instant) -> Option<SocketAddr> {
         let endpoints = self.endpoints.load();
-        let endpoints = endpoints.of(origin);
+        let endpoints = endpoints.for_origin(origin);
         if endpoints.is_empty() || !self.admits(client) {
             return None;
         }
         if self.affinity.is_zero() {
-            return Some(self.state.next_of(endpoints));
+            return Some(self.state.pick_round_robin(endpoints));
         }
-        Some(self.state.sticky_of(endpoints, client, self.affinity, now))
+        Some(self.state.pick_sticky(endpoints, client, self.affinity, now))
     }
 }
 
@@ -163,16 +163,16 @@ impl Default for PortState {
     /// Starts at a random turn, so that the nodes of a cluster do not all begin with the
     /// same endpoint.
     fn default() -> Self {
-        Self { turn: AtomicUsize::new(usize::from(rand::random::<u16>())), sticky: Mutex::default() }
+        Self { next_index: AtomicUsize::new(usize::from(rand::random::<u16>())), sticky: Mutex::default() }
     }
 }
 
 impl PortState {
-    fn next_of(&self, endpoints: &[SocketAddr]) -> SocketAddr {
-        endpoints[self.turn.fetch_add(1, Ordering::Relaxed) % endpoints.len()]
+    fn pick_round_robin(&self, endpoints: &[SocketAddr]) -> SocketAddr {
+        endpoints[self.next_index.fetch_add(1, Ordering::Relaxed) % endpoints.len()]
     }
 
-    fn sticky_of(
+    fn pick_sticky(
         &self,
         endpoints: &[SocketAddr],
         client: IpAddr,
@@ -182,24 +182,24 @@ impl PortState {
         let mut sticky = self.sticky.lock();
         let remembered = sticky
             .get(&client)
-            .filter(|known| now.duration_since(known.seen) < timeout)
-            .map(|known| known.endpoint)
+            .filter(|entry| now.duration_since(entry.last_seen) < timeout)
+            .map(|entry| entry.endpoint)
             .filter(|endpoint| endpoints.contains(endpoint));
-        let endpoint = remembered.unwrap_or_else(|| self.next_of(endpoints));
+        let endpoint = remembered.unwrap_or_else(|| self.pick_round_robin(endpoints));
         if sticky.len() >= AFFINITY_CLIENTS_MAX && !sticky.contains_key(&client) {
-            forget(&mut sticky, timeout, now);
+            evict(&mut sticky, timeout, now);
         }
-        sticky.insert(client, Sticky { endpoint, seen: now });
+        sticky.insert(client, AffinityEntry { endpoint, last_seen: now });
         endpoint
     }
 }
 
-fn forget(sticky: &mut HashMap<IpAddr, Sticky>, timeout: Duration, now: Instant) {
-    sticky.retain(|_, known| now.duration_since(known.seen) < timeout);
+fn evict(sticky: &mut HashMap<IpAddr, AffinityEntry>, timeout: Duration, now: Instant) {
+    sticky.retain(|_, entry| now.duration_since(entry.last_seen) < timeout);
     if sticky.len() < AFFINITY_CLIENTS_MAX {
         return;
     }
-    let oldest = sticky.iter().min_by_key(|(_, known)| known.seen).map(|(client, _)| *client);
+    let oldest = sticky.iter().min_by_key(|(_, entry)| entry.last_seen).map(|(client, _)| *client);
     if let Some(client) = oldest {
         sticky.remove(&client);
     }
@@ -219,19 +219,19 @@ mod tests {
         }
     }
 
-    fn ports(endpoints: &[Candidate], policy: Policy) -> Vec<u16> {
-        usable(endpoints, policy).iter().map(SocketAddr::port).collect()
+    fn ports(endpoints: &[Candidate], policy: TrafficPolicy) -> Vec<u16> {
+        usable_endpoints(endpoints, policy).iter().map(SocketAddr::port).collect()
     }
 
     #[test]
     fn ready_first_then_serving_while_terminating() {
         let all = [endpoint(1, "rs"), endpoint(2, "st"), endpoint(3, ""), endpoint(4, "lrs")];
-        assert_eq!(ports(&all, Policy::Cluster), [1, 4]);
-        assert_eq!(ports(&all, Policy::Local), [4]);
+        assert_eq!(ports(&all, TrafficPolicy::Cluster), [1, 4]);
+        assert_eq!(ports(&all, TrafficPolicy::Local), [4]);
         let leaving = [endpoint(1, "st"), endpoint(2, "lst"), endpoint(3, "t")];
-        assert_eq!(ports(&leaving, Policy::Cluster), [1, 2]);
-        assert_eq!(ports(&leaving, Policy::Local), [2]);
-        assert!(ports(&[endpoint(1, "rs")], Policy::Local).is_empty());
+        assert_eq!(ports(&leaving, TrafficPolicy::Cluster), [1, 2]);
+        assert_eq!(ports(&leaving, TrafficPolicy::Local), [2]);
+        assert!(ports(&[endpoint(1, "rs")], TrafficPolicy::Local).is_empty());
     }
 
     fn route(affinity_s: u64, endpoints: &[u16]) -> PortRoute {
@@ -245,7 +245,7 @@ mod tests {
             })),
             activation: None,
             source_ranges: Vec::new(),
-            external_policy: Policy::Cluster,
+            external_policy: TrafficPolicy::Cluster,
             affinity: Duration::from_secs(affinity_s),
             state: Arc::default(),
         }

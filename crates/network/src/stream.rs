@@ -28,7 +28,7 @@ pub struct Stream {
     /// Frees the source port when the stream goes.
     _lease: Option<PortLease<Box<Stream>>>,
     /// Its turn among the connections that came from the host network.
-    _turn: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
     /// Its share in the load of a Service that scales to zero.
     _load: Option<ConnectionGuard>,
 }
@@ -47,7 +47,7 @@ impl Stream {
         peer: SocketAddr,
         lease: Option<PortLease<Box<Self>>>,
     ) -> Self {
-        Self { io, local, peer, traffic: None, _lease: lease, _turn: None, _load: None }
+        Self { io, local, peer, traffic: None, _lease: lease, _permit: None, _load: None }
     }
 
     /// Has this side's bytes counted.
@@ -57,8 +57,8 @@ impl Stream {
     }
 
     /// Keeps a turn for as long as the stream lives.
-    pub(crate) fn counted_as(mut self, turn: OwnedSemaphorePermit) -> Self {
-        self._turn = Some(turn);
+    pub(crate) fn with_permit(mut self, permit: OwnedSemaphorePermit) -> Self {
+        self._permit = Some(permit);
         self
     }
 
@@ -72,7 +72,7 @@ impl Stream {
     ///
     /// # Errors
     /// When the runtime cannot watch one more socket.
-    pub(crate) fn adopted(mut self) -> io::Result<Self> {
+    pub(crate) fn into_current_runtime(mut self) -> io::Result<Self> {
         if let Io::Host(socket) = self.io {
             self.io = Io::Host(TcpStream::from_std(socket.into_std()?)?);
         }

@@ -92,14 +92,14 @@ impl CertRequest {
     /// # Errors
     /// When a host name is not one, or the key is none.
     pub fn to_pkcs10_with(&self, key_pem: &str) -> Result<String, Error> {
-        let failed = |source| certificate(&self.cn, source);
+        let failed = |source| certificate_error(&self.cn, source);
         let key = KeyPair::from_pem(key_pem).map_err(failed)?;
         self.params()?.serialize_request(&key).and_then(|request| request.pem()).map_err(failed)
     }
 
     /// Subject and names.
     fn params(&self) -> Result<CertificateParams, Error> {
-        let failed = |source| certificate(&self.cn, source);
+        let failed = |source| certificate_error(&self.cn, source);
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         if let Some(org) = &self.org {
@@ -222,7 +222,7 @@ impl Pki {
     /// The authority's signature over a message, which must be nothing that X.509 signs.
     pub(crate) fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         rcgen::SigningKey::sign(self.ca.issuer.key(), message)
-            .map_err(|source| certificate("a signature", source))
+            .map_err(|source| certificate_error("a signature", source))
     }
 
     /// Another master's keys, in memory.
@@ -351,7 +351,7 @@ impl Pki {
         lifetime_s: i64,
         uid: Option<&str>,
     ) -> Result<String, Error> {
-        let failed = |source| certificate("a request", source);
+        let failed = |source| certificate_error("a request", source);
         nodes::refuse_ambiguous(request_pem)?;
         let mut request = CertificateSigningRequestParams::from_pem(request_pem).map_err(failed)?;
         let params = &mut request.params;
@@ -388,9 +388,9 @@ impl Pki {
 
 impl Authority {
     fn new(pem: String, key_pem: String) -> Result<Self, Error> {
-        let refused = |source| certificate("the authority", source);
-        let key = KeyPair::from_pem(&key_pem).map_err(refused)?;
-        let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(refused)?;
+        let failed = |source| certificate_error("the authority", source);
+        let key = KeyPair::from_pem(&key_pem).map_err(failed)?;
+        let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(failed)?;
         Ok(Self { pem, key_pem, issuer })
     }
 
@@ -404,7 +404,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let cert = params.self_signed(&key).map_err(|source| certificate(name, source))?;
+        let cert = params.self_signed(&key).map_err(|source| certificate_error(name, source))?;
         Self::new(cert.pem(), key.serialize_pem())
     }
 
@@ -414,14 +414,15 @@ impl Authority {
         match (cert.exists(), key.exists()) {
             (true, true) => {
                 let key_pem = read(&key)?;
-                KeyPair::from_pem(&key_pem).map_err(|e| certificate(&key.display().to_string(), e))?;
+                KeyPair::from_pem(&key_pem).map_err(|e| certificate_error(&key.display().to_string(), e))?;
                 Self::new(read(&cert)?, key_pem)
             }
             (false, false) => {
-                let made = Self::create(name)?;
-                let files = [(format!("{file}.key"), &made.key_pem), (format!("{file}.crt"), &made.pem)];
+                let created = Self::create(name)?;
+                let files =
+                    [(format!("{file}.key"), &created.key_pem), (format!("{file}.crt"), &created.pem)];
                 write_private(dir, &files.each_ref().map(|(name, text)| (name.as_str(), text.as_str())))?;
-                Ok(made)
+                Ok(created)
             }
             (true, false) => Err(Error::HalfPair { present: cert, missing: key }),
             (false, true) => Err(Error::HalfPair { present: key, missing: cert }),
@@ -429,7 +430,7 @@ impl Authority {
     }
 
     fn issue(&self, request: &CertRequest) -> Result<Credential, Error> {
-        let failed = |source| certificate(&request.cn, source);
+        let failed = |source| certificate_error(&request.cn, source);
         let key = new_key(&request.cn)?;
         let mut params = request.params()?;
         set_validity(&mut params, Duration::days(LEAF_DAYS));
@@ -443,12 +444,12 @@ impl Authority {
 }
 
 fn make_dir(dir: &Path) -> Result<(), Error> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(|source| io("create", dir, source))
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(|source| io_error("create", dir, source))
 }
 
 fn new_key(subject: &str) -> Result<KeyPair, Error> {
-    KeyPair::generate().map_err(|source| certificate(subject, source))
+    KeyPair::generate().map_err(|source| certificate_error(subject, source))
 }
 
 fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
@@ -465,7 +466,7 @@ fn random_serial() -> SerialNumber {
 }
 
 fn read(path: &Path) -> Result<String, Error> {
-    fs::read_to_string(path).map_err(|source| io("read", path, source))
+    fs::read_to_string(path).map_err(|source| io_error("read", path, source))
 }
 
 /// Writes files of mode 0600 so that each is whole or absent after a crash.
@@ -483,17 +484,17 @@ fn write_private(dir: &Path, files: &[(&str, &str)]) -> Result<(), Error> {
             file.sync_all()?;
             fs::rename(&temporary, &path)
         };
-        write().map_err(|source| io("write", &path, source))?;
+        write().map_err(|source| io_error("write", &path, source))?;
     }
     let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(|source| io("sync", dir, source))
+    synced.map_err(|source| io_error("sync", dir, source))
 }
 
-fn io(action: &'static str, path: &Path, source: std::io::Error) -> Error {
+fn io_error(action: &'static str, path: &Path, source: std::io::Error) -> Error {
     Error::Io { action, path: PathBuf::from(path), source }
 }
 
-fn certificate(subject: &str, source: rcgen::Error) -> Error {
+fn certificate_error(subject: &str, source: rcgen::Error) -> Error {
     Error::Certificate { subject: subject.to_owned(), source }
 }
 
@@ -508,7 +509,7 @@ mod tests {
         let pki = Pki::load_or_create(None).unwrap();
         let cred = pki.issue(&CertRequest::client("system:node:a", Some("system:nodes"))).unwrap();
         let der = CertificateDer::from_pem_slice(cred.cert_pem.as_bytes()).unwrap();
-        let subject = subject::Subject::of(&der).unwrap();
+        let subject = subject::Subject::from_certificate(&der).unwrap();
         assert_eq!(subject.user, "system:node:a");
         assert_eq!(subject.groups, ["system:nodes"]);
     }

@@ -40,8 +40,8 @@ pub(crate) struct PublicKey {
     pub(crate) jwk: Value,
 }
 
-fn unusable(why: impl std::fmt::Display) -> Error {
-    Error::Token(format!("the key cannot sign tokens: {why}"))
+fn unusable(reason: impl std::fmt::Display) -> Error {
+    Error::Token(format!("the key cannot sign tokens: {reason}"))
 }
 
 impl PrivateKey {
@@ -52,7 +52,7 @@ impl PrivateKey {
             PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::Pem { what: "private key" })?;
         let der = match der {
             PrivateKeyDer::Pkcs8(der) => der.secret_pkcs8_der().to_vec(),
-            PrivateKeyDer::Pkcs1(der) => pkcs8_of_rsa(der.secret_pkcs1_der()),
+            PrivateKeyDer::Pkcs1(der) => pkcs1_to_pkcs8(der.secret_pkcs1_der()),
             _ => return Err(unusable("convert it to PKCS#8")),
         };
         let pair = KeyPair::try_from(der.clone()).map_err(unusable)?;
@@ -77,7 +77,7 @@ impl PrivateKey {
 }
 
 /// A PKCS#1 key in its PKCS#8 envelope (RFC 5208).
-fn pkcs8_of_rsa(pkcs1: &[u8]) -> Vec<u8> {
+fn pkcs1_to_pkcs8(pkcs1: &[u8]) -> Vec<u8> {
     /// Version 0, and the identifier of RSA encryption.
     const HEAD: [u8; 18] = [2, 1, 0, 0x30, 13, 6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1, 5, 0];
     let element = |tag: u8, content: &[u8]| {
@@ -96,7 +96,7 @@ fn pkcs8_of_rsa(pkcs1: &[u8]) -> Vec<u8> {
 
 impl PublicKey {
     /// Reads every key of a PEM text: public, in a certificate, or private.
-    pub(crate) fn all_of_pem(pem: &str) -> Result<Vec<Self>, Error> {
+    pub(crate) fn all_from_pem(pem: &str) -> Result<Vec<Self>, Error> {
         install();
         let public: Vec<_> = SubjectPublicKeyInfoDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
         let mut keys = public.iter().map(|der| Self::from_spki(der)).collect::<Result<Vec<_>, _>>()?;
@@ -216,7 +216,7 @@ struct Verifier(Algorithm, DecodingKey);
 
 impl signature::Verifier<Vec<u8>> for Verifier {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
-        let refused = || signature::Error::new();
+        let invalid = || signature::Error::new();
         let rsa: Option<&RsaParameters> = match self.0 {
             Algorithm::RS256 => Some(&algorithms::RSA_PKCS1_2048_8192_SHA256),
             Algorithm::RS384 => Some(&algorithms::RSA_PKCS1_2048_8192_SHA384),
@@ -227,19 +227,19 @@ impl signature::Verifier<Vec<u8>> for Verifier {
             _ => None,
         };
         if let Some(parameters) = rsa {
-            let DecodingKeyKind::RsaModulusExponent { n, e } = self.1.kind() else { return Err(refused()) };
+            let DecodingKeyKind::RsaModulusExponent { n, e } = self.1.kind() else { return Err(invalid()) };
             return RsaPublicKeyComponents { n, e }
                 .verify(parameters, message, signature)
-                .map_err(|_| refused());
+                .map_err(|_| invalid());
         }
         let parameters: &dyn algorithms::VerificationAlgorithm = match self.0 {
             Algorithm::ES256 => &algorithms::ECDSA_P256_SHA256_FIXED,
             Algorithm::ES384 => &algorithms::ECDSA_P384_SHA384_FIXED,
             Algorithm::EdDSA => &algorithms::ED25519,
-            _ => return Err(refused()),
+            _ => return Err(invalid()),
         };
-        let key = self.1.try_get_as_bytes().map_err(|_| refused())?;
-        UnparsedPublicKey::new(parameters, key).verify(message, signature).map_err(|_| refused())
+        let key = self.1.try_get_as_bytes().map_err(|_| invalid())?;
+        UnparsedPublicKey::new(parameters, key).verify(message, signature).map_err(|_| invalid())
     }
 }
 

@@ -28,7 +28,7 @@ pub fn renewed_subject(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Resul
     let then = UnixTime::since_unix_epoch(Duration::from_secs(last_second));
     verifier.build()?.verify_client_cert(&der, &[], then)?;
 
-    let subject = Subject::of(&der).ok_or_else(unreadable)?;
+    let subject = Subject::from_certificate(&der).ok_or_else(unreadable)?;
     let Subject { user, groups, .. } = &subject;
     with_request(request_pem, |request| {
         let info = &request.certification_request_info;
@@ -119,7 +119,8 @@ mod tests {
         let with_uid = request_of(&[own.clone(), (DnType::CustomDnType(UID_OID.to_vec()), "chosen")]);
         for given in [None, Some("u")] {
             let signed = pki.sign_with_uid(&with_uid, Usage::Client, 60, given).unwrap();
-            let subject = Subject::of(&CertificateDer::from_pem_slice(signed.as_bytes()).unwrap());
+            let subject =
+                Subject::from_certificate(&CertificateDer::from_pem_slice(signed.as_bytes()).unwrap());
             assert_eq!(subject.unwrap().uid.as_deref(), given);
         }
         let twice =

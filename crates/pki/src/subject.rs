@@ -20,7 +20,7 @@ pub struct Subject {
 impl Subject {
     /// That of a certificate which TLS has verified already; `None` when it has no common name.
     #[must_use]
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate.as_ref()).ok()?;
         let subject = parsed.subject();
         let user = subject.iter_common_name().next()?.as_str().ok().filter(|name| !name.is_empty())?;

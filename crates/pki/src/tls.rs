@@ -98,14 +98,14 @@ pub struct TlsPolicy {
 
 /// Shows a certificate only to those who ask for one of its names, or for none.
 #[derive(Debug)]
-struct Strict(Arc<Identity>);
+struct StrictSni(Arc<Identity>);
 
-impl ResolvesServerCert for Strict {
+impl ResolvesServerCert for StrictSni {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let certified = self.0.current();
-        let Some(asked) = hello.server_name() else { return Some(certified) };
+        let Some(sni) = hello.server_name() else { return Some(certified) };
         let is_named = || {
-            let name = ServerName::try_from(asked).ok()?;
+            let name = ServerName::try_from(sni).ok()?;
             verify_server_name(&ParsedCertificate::try_from(certified.cert.first()?).ok()?, &name).ok()
         };
         is_named().map(|()| certified.clone())
@@ -119,13 +119,13 @@ impl ResolvesServerCert for Strict {
 pub fn server_as(
     identity: &Arc<Identity>,
     client_ca_pem: Option<&str>,
-    terms: &TlsPolicy,
+    policy: &TlsPolicy,
 ) -> Result<ServerConfig, Error> {
-    let provider = match &terms.cipher_suites[..] {
+    let provider = match &policy.cipher_suites[..] {
         [] => Arc::new(server_provider()),
-        names => chosen(names)?,
+        names => provider_with_suites(names)?,
     };
-    let versions = if terms.only_tls13 { &[&rustls::version::TLS13][..] } else { rustls::ALL_VERSIONS };
+    let versions = if policy.only_tls13 { &[&rustls::version::TLS13][..] } else { rustls::ALL_VERSIONS };
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
     let builder = match client_ca_pem {
         Some(ca) => {
@@ -137,7 +137,7 @@ pub fn server_as(
         None => builder.with_no_client_auth(),
     };
     let resolver: Arc<dyn ResolvesServerCert> =
-        if terms.strict_sni { Arc::new(Strict(identity.clone())) } else { identity.clone() };
+        if policy.strict_sni { Arc::new(StrictSni(identity.clone())) } else { identity.clone() };
     let mut config = builder.with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
@@ -184,10 +184,10 @@ pub fn client_as(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<Clien
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots(ca_pem)?);
-    Ok(proven_by(builder, identity))
+    Ok(with_client_auth(builder, identity))
 }
 
-fn proven_by(
+fn with_client_auth(
     builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     identity: Option<&Arc<Identity>>,
 ) -> ClientConfig {
@@ -202,14 +202,15 @@ fn proven_by(
 ///
 /// # Errors
 /// As [`server`].
-pub fn client_of_others(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
+pub fn third_party_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(ca_pem)?), provider());
     let verifier = verifier.build().map_err(|e| rustls::Error::General(e.to_string()))?;
-    let themselves = CertificateDer::pem_slice_iter(ca_pem.as_bytes()).filter_map(Result::ok).collect();
-    let judge = Judge { belief: Belief::Given(verifier, themselves), provider: provider() };
+    let bundle = CertificateDer::pem_slice_iter(ca_pem.as_bytes()).filter_map(Result::ok).collect();
+    let policy_verifier =
+        PolicyVerifier { policy: TrustPolicy::Bundle(verifier, bundle), provider: provider() };
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(judge));
-    Ok(proven_by(builder, identity))
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(policy_verifier));
+    Ok(with_client_auth(builder, identity))
 }
 
 /// Settings of a client that believes the authorities that this machine does and, if given, proves
@@ -218,21 +219,21 @@ pub fn client_of_others(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Resul
 /// # Errors
 /// When the machine has none.
 pub fn public_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig, Error> {
-    public_client_and(identity, "")
+    public_client_with_ca(identity, "")
 }
 
 /// As [`public_client`], which also believes the authorities in `ca_pem`, if there are any.
 ///
 /// # Errors
 /// When there are none at all.
-pub fn public_client_and(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
+pub fn public_client_with_ca(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
     let mut roots = system_roots();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).filter_map(Result::ok));
     if roots.is_empty() {
         return Err(Error::Pem { what: "authority of this machine" });
     }
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    Ok(proven_by(builder.with_root_certificates(roots), identity))
+    Ok(with_client_auth(builder.with_root_certificates(roots), identity))
 }
 
 /// The authorities that this machine believes, read from its files at each call.
@@ -248,11 +249,11 @@ pub fn system_roots() -> RootCertStore {
 ///
 /// # Errors
 /// When rustls refuses the settings.
-pub fn credulous_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig, Error> {
-    let verifier = Judge { belief: Belief::Everybody, provider: provider() };
+pub fn insecure_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig, Error> {
+    let verifier = PolicyVerifier { policy: TrustPolicy::Any, provider: provider() };
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    Ok(proven_by(builder, identity))
+    Ok(with_client_auth(builder, identity))
 }
 
 /// Settings of a client that knows of the cluster's authority only its fingerprint, the
@@ -262,7 +263,7 @@ pub fn credulous_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig
 /// # Errors
 /// When rustls refuses the settings.
 pub fn pinned_client(fingerprint: [u8; 32]) -> Result<ClientConfig, Error> {
-    let verifier = Judge { belief: Belief::Fingerprint(fingerprint), provider: provider() };
+    let verifier = PolicyVerifier { policy: TrustPolicy::Fingerprint(fingerprint), provider: provider() };
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -284,21 +285,21 @@ pub fn fingerprint(ca_pem: &str) -> Result<[u8; 32], Error> {
 
 /// Which servers are believed, where it is not simply those whom known authorities have signed.
 #[derive(Debug)]
-enum Belief {
-    Everybody,
+enum TrustPolicy {
+    Any,
     /// Those signed by the authority with this fingerprint.
     Fingerprint([u8; 32]),
     /// Those signed by the authorities of the verifier, and these certificates themselves.
-    Given(Arc<WebPkiServerVerifier>, Vec<CertificateDer<'static>>),
+    Bundle(Arc<WebPkiServerVerifier>, Vec<CertificateDer<'static>>),
 }
 
 #[derive(Debug)]
-struct Judge {
-    belief: Belief,
+struct PolicyVerifier {
+    policy: TrustPolicy,
     provider: Arc<rustls::crypto::CryptoProvider>,
 }
 
-impl ServerCertVerifier for Judge {
+impl ServerCertVerifier for PolicyVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -307,11 +308,11 @@ impl ServerCertVerifier for Judge {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let fingerprint = match &self.belief {
-            Belief::Everybody => return Ok(ServerCertVerified::assertion()),
-            Belief::Given(verifier, themselves) => {
-                if themselves.iter().any(|known| known.as_ref() == end_entity.as_ref()) {
-                    return shown_itself(end_entity, server_name, now);
+        let fingerprint = match &self.policy {
+            TrustPolicy::Any => return Ok(ServerCertVerified::assertion()),
+            TrustPolicy::Bundle(verifier, bundle) => {
+                if bundle.iter().any(|known| known.as_ref() == end_entity.as_ref()) {
+                    return verify_trusted_leaf(end_entity, server_name, now);
                 }
                 return verifier.verify_server_cert(
                     end_entity,
@@ -321,7 +322,7 @@ impl ServerCertVerifier for Judge {
                     now,
                 );
             }
-            Belief::Fingerprint(fingerprint) => *fingerprint,
+            TrustPolicy::Fingerprint(fingerprint) => *fingerprint,
         };
         let pinned = |certificate: &&CertificateDer<'_>| {
             Sha256::digest(certificate.as_ref()).as_slice() == fingerprint
@@ -364,7 +365,7 @@ impl ServerCertVerifier for Judge {
 }
 
 /// Verifies a certificate that is trusted as it is: its time and its names.
-fn shown_itself(
+fn verify_trusted_leaf(
     certificate: &CertificateDer<'_>,
     name: &ServerName<'_>,
     now: UnixTime,
@@ -409,7 +410,7 @@ fn server_provider() -> rustls::crypto::CryptoProvider {
 }
 
 /// The provider of servers with only some of its cipher suites.
-fn chosen(names: &[String]) -> Result<Arc<rustls::crypto::CryptoProvider>, Error> {
+fn provider_with_suites(names: &[String]) -> Result<Arc<rustls::crypto::CryptoProvider>, Error> {
     let mut provider = server_provider();
     let name =
         |suite: &rustls::SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
@@ -512,19 +513,19 @@ mod tests {
     #[tokio::test]
     async fn an_authority_is_known_by_its_fingerprint() {
         let pki = Pki::load_or_create(None).unwrap();
-        let mut shown = server_credential(&pki);
-        let bare = server(&shown, None).unwrap();
-        shown.cert_pem.push_str(pki.ca_pem());
+        let mut presented = server_credential(&pki);
+        let bare = server(&presented, None).unwrap();
+        presented.cert_pem.push_str(pki.ca_pem());
         let pin = fingerprint(pki.ca_pem()).unwrap();
-        assert!(handshake(server(&shown, None).unwrap(), pinned_client(pin).unwrap()).await.0);
+        assert!(handshake(server(&presented, None).unwrap(), pinned_client(pin).unwrap()).await.0);
         assert!(!handshake(bare, pinned_client(pin).unwrap()).await.0, "it does not show its authority");
 
         // Somebody in between who shows the authority, and a certificate of his own.
         let other = Pki::load_or_create(None).unwrap();
-        let mut false_one = server_credential(&other);
-        false_one.cert_pem.push_str(pki.ca_pem());
-        assert!(!handshake(server(&false_one, None).unwrap(), pinned_client(pin).unwrap()).await.0);
-        assert!(!handshake(server(&shown, None).unwrap(), pinned_client([0; 32]).unwrap()).await.0);
+        let mut forged = server_credential(&other);
+        forged.cert_pem.push_str(pki.ca_pem());
+        assert!(!handshake(server(&forged, None).unwrap(), pinned_client(pin).unwrap()).await.0);
+        assert!(!handshake(server(&presented, None).unwrap(), pinned_client([0; 32]).unwrap()).await.0);
     }
 
     #[tokio::test]
@@ -532,11 +533,11 @@ mod tests {
         let pki = Pki::load_or_create(None).unwrap();
         let identity = Identity::new(&server_credential(&pki)).unwrap();
         let shakes = async |name: &'static str, strict_sni: bool| {
-            let terms = TlsPolicy { strict_sni, ..TlsPolicy::default() };
-            let server = server_as(&identity, None, &terms).unwrap();
+            let policy = TlsPolicy { strict_sni, ..TlsPolicy::default() };
+            let server = server_as(&identity, None, &policy).unwrap();
             let (a, b) = tokio::io::duplex(64 * 1024);
             let accept = TlsAcceptor::from(Arc::new(server)).accept(a);
-            let connector = TlsConnector::from(Arc::new(credulous_client(None).unwrap()));
+            let connector = TlsConnector::from(Arc::new(insecure_client(None).unwrap()));
             let connect = connector.connect(ServerName::try_from(name).unwrap(), b);
             tokio::join!(accept, connect).1.is_ok()
         };
@@ -554,15 +555,15 @@ mod tests {
             Credential { cert_pem, key_pem: key.serialize_pem() }
         };
         let (right, wrong) = (signed("127.0.0.1"), signed("192.0.2.1"));
-        let shown = |credential: &Credential, known: &Credential| {
+        let presented = |credential: &Credential, known: &Credential| {
             let server = server(credential, None).unwrap();
-            handshake(server, client_of_others(None, &known.cert_pem).unwrap())
+            handshake(server, third_party_client(None, &known.cert_pem).unwrap())
         };
-        assert!(shown(&right, &right).await.0);
-        assert!(!shown(&wrong, &wrong).await.0, "it has another name");
-        assert!(!shown(&right, &wrong).await.0, "nobody knows it");
+        assert!(presented(&right, &right).await.0);
+        assert!(!presented(&wrong, &wrong).await.0, "it has another name");
+        assert!(!presented(&right, &wrong).await.0, "nobody knows it");
         let pki = Pki::load_or_create(None).unwrap();
-        let client = client_of_others(None, pki.ca_pem()).unwrap();
+        let client = third_party_client(None, pki.ca_pem()).unwrap();
         assert!(handshake(server(&server_credential(&pki), None).unwrap(), client).await.0);
     }
 

@@ -213,7 +213,7 @@ impl Verifier {
     /// # Errors
     /// When a text holds no key that can sign tokens.
     pub fn new<'a>(keys_pem: impl IntoIterator<Item = &'a str>, issuer: &str) -> Result<Self, Error> {
-        let keys = keys_pem.into_iter().map(PublicKey::all_of_pem).collect::<Result<Vec<_>, _>>()?;
+        let keys = keys_pem.into_iter().map(PublicKey::all_from_pem).collect::<Result<Vec<_>, _>>()?;
         Ok(Self { keys: keys.concat().into(), issuer: issuer.to_owned() })
     }
 
@@ -266,8 +266,8 @@ impl Verifier {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Error::Token(format!("longer than {TOKEN_BYTES_MAX} bytes")));
         }
-        let refused = |e: jsonwebtoken::errors::Error| Error::Token(e.to_string());
-        let named = jsonwebtoken::decode_header(token).map_err(refused)?.kid;
+        let invalid = |e: jsonwebtoken::errors::Error| Error::Token(e.to_string());
+        let named = jsonwebtoken::decode_header(token).map_err(invalid)?.kid;
         let key = self.keys.iter().find(|key| named.as_ref().is_none_or(|id| *id == key.id));
         let key = key.ok_or_else(|| Error::Token("signed by an unknown key".into()))?;
         // The key says how it signs, never the token.
@@ -278,16 +278,16 @@ impl Verifier {
         validation.validate_aud = false;
         validation.validate_exp = false;
         validation.validate_nbf = false;
-        Ok(jsonwebtoken::decode::<T>(token, &key.key, &validation).map_err(refused)?.claims)
+        Ok(jsonwebtoken::decode::<T>(token, &key.key, &validation).map_err(invalid)?.claims)
     }
 }
 
 /// Whether a token is valid at `now_s`, with [`LEEWAY_S`] forgiven.
-fn check_times(expires: i64, begins: i64, now_s: i64) -> Result<(), Error> {
+fn check_times(expires: i64, not_before: i64, now_s: i64) -> Result<(), Error> {
     if now_s > expires.saturating_add(LEEWAY_S) {
         return Err(Error::Token("token has expired".into()));
     }
-    if now_s.saturating_add(LEEWAY_S) < begins {
+    if now_s.saturating_add(LEEWAY_S) < not_before {
         return Err(Error::Token("token is not valid yet".into()));
     }
     Ok(())
@@ -320,10 +320,11 @@ impl ForeignKeys {
         audiences: &[String],
         now_s: i64,
     ) -> Result<Option<Value>, Error> {
-        let refused = |e: jsonwebtoken::errors::Error| Error::Token(e.to_string());
-        let header = jsonwebtoken::decode_header(token).map_err(refused)?;
-        let of_signatures = |key: &&Jwk| !matches!(key.common.public_key_use, Some(PublicKeyUse::Encryption));
-        let mut keys = self.0.keys.iter().filter(of_signatures);
+        let invalid = |e: jsonwebtoken::errors::Error| Error::Token(e.to_string());
+        let header = jsonwebtoken::decode_header(token).map_err(invalid)?;
+        let is_signing_key =
+            |key: &&Jwk| !matches!(key.common.public_key_use, Some(PublicKeyUse::Encryption));
+        let mut keys = self.0.keys.iter().filter(is_signing_key);
         let key = keys.find(|key| header.kid.is_none() || key.common.key_id == header.kid);
         let Some(key) = key else { return Ok(None) };
         let fits = matches!(
@@ -347,8 +348,8 @@ impl ForeignKeys {
         validation.set_audience(audiences);
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
         validation.validate_exp = false;
-        let key = DecodingKey::from_jwk(key).map_err(refused)?;
-        let claims = jsonwebtoken::decode::<Value>(token, &key, &validation).map_err(refused)?.claims;
+        let key = DecodingKey::from_jwk(key).map_err(invalid)?;
+        let claims = jsonwebtoken::decode::<Value>(token, &key, &validation).map_err(invalid)?.claims;
         let time = |name: &str| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as i64);
         check_times(time("exp").unwrap_or_default(), time("nbf").unwrap_or_default(), now_s)?;
         Ok(Some(claims))

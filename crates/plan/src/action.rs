@@ -49,8 +49,8 @@ impl Plan {
     }
 
     /// Adds a reason to the report.
-    pub fn note(&mut self, why: Reason) {
-        self.report.push(why);
+    pub fn note(&mut self, reason: Reason) {
+        self.report.push(reason);
     }
 
     /// Every write, those of batches included, in order.
@@ -273,7 +273,7 @@ pub struct OutcomeEvents {
     /// About what.
     pub regarding: ObjectReference,
     /// Reason and beginning of the message on success.
-    pub done: (&'static str, &'static str),
+    pub succeeded: (&'static str, &'static str),
     /// Reason and beginning of the message on failure.
     pub failed: (&'static str, &'static str),
 }
@@ -289,7 +289,7 @@ impl Write {
         Write::Create {
             kind: Kind::of::<K>(),
             namespace: object.metadata().namespace.clone(),
-            object: value(object),
+            object: to_json(object),
             outcome_events: None,
         }
     }
@@ -306,7 +306,7 @@ impl Write {
 
     /// Replaces a part of a typed object, at the resourceVersion it holds.
     pub fn update_part<K: TypedObject>(object: &K, part: WrittenPart) -> Self {
-        Write::Update { target: Target::of(object), part, object: value(object) }
+        Write::Update { target: Target::of(object), part, object: to_json(object) }
     }
 
     /// Merges `patch` into a typed object (not its status), whatever version it has.
@@ -315,8 +315,8 @@ impl Write {
     }
 
     /// States one field of an object of the cluster by server-side apply.
-    pub fn apply<K: TypedObject>(object: &K, manager: &'static str, field: &str, stated: Value) -> Self {
-        Write::apply_part(object, WrittenPart::Main, manager, field, stated)
+    pub fn apply<K: TypedObject>(object: &K, manager: &'static str, field: &str, value: Value) -> Self {
+        Write::apply_part(object, WrittenPart::Main, manager, field, value)
     }
 
     /// States the status of an object of the cluster by server-side apply.
@@ -329,7 +329,7 @@ impl Write {
         part: WrittenPart,
         manager: &'static str,
         field: &str,
-        stated: Value,
+        value: Value,
     ) -> Self {
         let target = Target::of(object);
         let mut object = json!({
@@ -337,7 +337,7 @@ impl Write {
             "kind": K::KIND,
             "metadata": { "name": target.name },
         });
-        object[field] = stated;
+        object[field] = value;
         Write::Patch { target, part, patch: Patch::Apply { manager, object } }
     }
 
@@ -406,6 +406,6 @@ impl Write {
 
 /// A typed object as JSON. Kubernetes' types have string keys only, so this cannot fail; were it
 /// to, the API would refuse the null.
-fn value<K: Serialize>(object: &K) -> Value {
+fn to_json<K: Serialize>(object: &K) -> Value {
     serde_json::to_value(object).unwrap_or_default()
 }

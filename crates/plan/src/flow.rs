@@ -149,13 +149,13 @@ impl Classifier {
 
     /// Where a request belongs; `None` when no schema matches.
     #[must_use]
-    pub fn classify(&self, what: &Attributes<'_>) -> Option<Flow<'_>> {
-        let matching = |spec: &SchemaSpec| spec.rules.iter().flatten().any(|rule| rule.matches(what));
+    pub fn classify(&self, request: &Attributes<'_>) -> Option<Flow<'_>> {
+        let matching = |spec: &SchemaSpec| spec.rules.iter().flatten().any(|rule| rule.matches(request));
         let (name, spec) = self.schemas.iter().find(|(_, spec)| matching(spec))?;
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
-        match (spec.distinguisher_method.as_ref().map(|d| d.by.as_str()), what.target) {
-            (Some("ByUser"), _) => what.user.hash(&mut hasher),
+        match (spec.distinguisher_method.as_ref().map(|d| d.by.as_str()), request.target) {
+            (Some("ByUser"), _) => request.user.hash(&mut hasher),
             (Some("ByNamespace"), Target::Resource { namespace, .. }) => namespace.hash(&mut hasher),
             _ => {}
         }
@@ -196,26 +196,24 @@ fn levels_of<'a>(levels: impl IntoIterator<Item = &'a Value>, seats: usize) -> B
 }
 
 impl Rule {
-    fn matches(&self, what: &Attributes<'_>) -> bool {
-        let asked = match what.target {
-            Target::Resource { .. } => self.resource_rules.iter().flatten().any(|rule| rule.matches(what)),
-            Target::Path(path) => self
-                .non_resource_rules
-                .iter()
-                .flatten()
-                .any(|rule| has(&rule.verbs, what.verb) && rule.urls.iter().any(|url| covers(url, path))),
+    fn matches(&self, request: &Attributes<'_>) -> bool {
+        let target_matches = match request.target {
+            Target::Resource { .. } => self.resource_rules.iter().flatten().any(|rule| rule.matches(request)),
+            Target::Path(path) => self.non_resource_rules.iter().flatten().any(|rule| {
+                list_matches(&rule.verbs, request.verb) && rule.urls.iter().any(|url| url_matches(url, path))
+            }),
         };
-        asked && self.subjects.iter().any(|subject| subject.matches(what))
+        target_matches && self.subjects.iter().any(|subject| subject.matches(request))
     }
 }
 
 impl Subject {
-    fn matches(&self, what: &Attributes<'_>) -> bool {
+    fn matches(&self, request: &Attributes<'_>) -> bool {
         let is = |wanted: &str, name: &str| wanted == ANY || wanted == name;
-        self.user.as_ref().is_some_and(|user| is(&user.name, what.user))
-            || self.group.as_ref().is_some_and(|group| what.groups.iter().any(|g| is(&group.name, g)))
+        self.user.as_ref().is_some_and(|user| is(&user.name, request.user))
+            || self.group.as_ref().is_some_and(|group| request.groups.iter().any(|g| is(&group.name, g)))
             || self.service_account.as_ref().is_some_and(|account| {
-                let rest = what.user.strip_prefix(SERVICE_ACCOUNT);
+                let rest = request.user.strip_prefix(SERVICE_ACCOUNT);
                 rest.and_then(|rest| rest.split_once(':')).is_some_and(|(namespace, name)| {
                     namespace == account.namespace && is(&account.name, name)
                 })
@@ -224,8 +222,8 @@ impl Subject {
 }
 
 impl ResourceRule {
-    fn matches(&self, what: &Attributes<'_>) -> bool {
-        let Target::Resource { group, plural, subresource, namespace, .. } = what.target else {
+    fn matches(&self, request: &Attributes<'_>) -> bool {
+        let Target::Resource { group, plural, subresource, namespace, .. } = request.target else {
             return false;
         };
         let resource = self.resources.iter().any(|wanted| match (wanted.split_once('/'), subresource) {
@@ -235,19 +233,19 @@ impl ResourceRule {
             _ => false,
         });
         let scope = match namespace.filter(|namespace| !namespace.is_empty()) {
-            Some(namespace) => self.namespaces.as_ref().is_some_and(|all| has(all, namespace)),
+            Some(namespace) => self.namespaces.as_ref().is_some_and(|all| list_matches(all, namespace)),
             None => self.cluster_scope == Some(true),
         };
-        resource && scope && has(&self.verbs, what.verb) && has(&self.api_groups, group)
+        resource && scope && list_matches(&self.verbs, request.verb) && list_matches(&self.api_groups, group)
     }
 }
 
-fn has(list: &[String], wanted: &str) -> bool {
+fn list_matches(list: &[String], wanted: &str) -> bool {
     list.iter().any(|one| one == ANY || one == wanted)
 }
 
 /// Whether a path of a rule stands for `path`; a `*` at its end is any rest.
-fn covers(url: &str, path: &str) -> bool {
+fn url_matches(url: &str, path: &str) -> bool {
     url.strip_suffix('*').map_or(url == path, |start| path.starts_with(start))
 }
 

@@ -33,7 +33,7 @@ where
         let (service, Some(port)) = (service.borrow(), port(service.borrow())) else { continue };
         let namespace = service.metadata.namespace.clone().unwrap_or_default();
         let name = service.metadata.name.clone().unwrap_or_default();
-        let is_its = |slice: &&EndpointSlice| {
+        let is_service_slice = |slice: &&EndpointSlice| {
             let labels = slice.metadata.labels.as_ref();
             slice.metadata.namespace.as_ref() == Some(&namespace)
                 && labels.and_then(|labels| labels.get(SERVICE_NAME)) == Some(&name)
@@ -42,7 +42,7 @@ where
         let local: BTreeSet<&str> = slices
             .iter()
             .map(Borrow::borrow)
-            .filter(is_its)
+            .filter(is_service_slice)
             .flat_map(|slice| ready_on(slice, node_name))
             .collect();
         checks.insert(port, HealthCheck { namespace, service: name, local_endpoints: local.len() });
@@ -52,10 +52,10 @@ where
 
 fn port(service: &Service) -> Option<u16> {
     let spec = service.spec.as_ref()?;
-    let is_asked = spec.type_.as_deref() == Some("LoadBalancer")
+    let needs_check = spec.type_.as_deref() == Some("LoadBalancer")
         && spec.external_traffic_policy.as_deref() == Some("Local");
     spec.health_check_node_port
-        .filter(|_| is_asked)
+        .filter(|_| needs_check)
         .and_then(|port| u16::try_from(port).ok())
         .filter(|port| *port > 0)
 }

@@ -27,7 +27,7 @@ use serde_json::Value;
 
 use crate::kubelet::static_pod::MIRROR;
 use crate::object::{Labels, annotation, selects};
-use crate::services::{Protocol, number, protocol};
+use crate::services::{Protocol, port_number, protocol};
 
 /// What a node's network holds its pods to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -113,7 +113,7 @@ pub struct Pod {
     /// Ports with names.
     pub ports: Vec<(String, Protocol, u16)>,
     /// `hostNetwork`.
-    pub shares_host: bool,
+    pub host_network: bool,
 }
 
 /// What the pods of `node` are held to. Equal clusters give equal rules if the policies are in the same order.
@@ -128,13 +128,14 @@ where
         let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
         by_namespace.entry(namespace).or_default().extend(policy.spec.as_ref());
     }
-    let is_held =
-        |pod: &Pod| pod.node == node && !pod.shares_host && by_namespace.contains_key(pod.namespace.as_str());
-    let own = pods.iter().copied().filter(|pod| is_held(pod));
-    let mut own: Vec<(&Pod, PodRules)> = own.map(|pod| (pod, free(pod))).collect();
+    let is_enforced = |pod: &Pod| {
+        pod.node == node && !pod.host_network && by_namespace.contains_key(pod.namespace.as_str())
+    };
+    let own = pods.iter().copied().filter(|pod| is_enforced(pod));
+    let mut own: Vec<(&Pod, PodRules)> = own.map(|pod| (pod, unisolated(pod))).collect();
     own.sort_by(|(a, _), (b, _)| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
 
-    let mut cluster = Cluster::new(namespaces, pods);
+    let mut resolver = PeerResolver::new(namespaces, pods);
     for neighbours in own.chunk_by_mut(|(a, _), (b, _)| a.namespace == b.namespace) {
         let Some(namespace) = neighbours.first().map(|(pod, _)| pod.namespace.clone()) else { continue };
         for spec in by_namespace.get(namespace.as_str()).into_iter().flatten() {
@@ -142,19 +143,19 @@ where
             let is_selected = |pod: &Pod| selector.is_none_or(|one| selects(one, Some(&pod.labels)));
             let mut selected: Vec<_> = neighbours.iter_mut().filter(|(pod, _)| is_selected(pod)).collect();
             if !selected.is_empty() {
-                cluster.hold(&mut selected, spec, &namespace);
+                resolver.apply_policy(&mut selected, spec, &namespace);
             }
         }
     }
     Rules {
         namespaces: by_namespace.keys().map(ToString::to_string).collect(),
         pods: own.into_iter().map(|(_, rules)| rules).collect(),
-        peers: cluster.sets,
+        peers: resolver.sets,
     }
 }
 
 /// What a pod is held to that no policy selects.
-fn free(pod: &Pod) -> PodRules {
+fn unisolated(pod: &Pod) -> PodRules {
     PodRules {
         namespace: pod.namespace.clone(),
         name: pod.name.clone(),
@@ -164,7 +165,7 @@ fn free(pod: &Pod) -> PodRules {
 }
 
 /// Whom selectors find, and the sets of them that rules have named so far.
-struct Cluster<'a> {
+struct PeerResolver<'a> {
     namespaces: HashMap<&'a str, Option<&'a Labels>>,
     /// Those with addresses of their own, by namespace: most rules are about one of many.
     pods: HashMap<&'a str, Vec<&'a Pod>>,
@@ -172,32 +173,38 @@ struct Cluster<'a> {
     positions: HashMap<Peers, u32>,
 }
 
-impl<'a> Cluster<'a> {
+impl<'a> PeerResolver<'a> {
     fn new<N: Borrow<core::Namespace>>(namespaces: &'a [N], pods: &'a [&'a Pod]) -> Self {
         let named = namespaces.iter().filter_map(|one| {
             let namespace: &core::Namespace = one.borrow();
             Some((namespace.metadata.name.as_deref()?, namespace.metadata.labels.as_ref()))
         });
         let mut by_namespace: HashMap<&str, Vec<&Pod>> = HashMap::new();
-        for pod in pods.iter().copied().filter(|pod| !pod.shares_host) {
+        for pod in pods.iter().copied().filter(|pod| !pod.host_network) {
             by_namespace.entry(pod.namespace.as_str()).or_default().push(pod);
         }
         Self { namespaces: named.collect(), pods: by_namespace, sets: Vec::new(), positions: HashMap::new() }
     }
 
     /// Adds what a policy says to the pods that it selects.
-    fn hold(&mut self, selected: &mut [&mut (&Pod, PodRules)], spec: &NetworkPolicySpec, namespace: &str) {
-        if is_about(spec, "Ingress") {
+    fn apply_policy(
+        &mut self,
+        selected: &mut [&mut (&Pod, PodRules)],
+        spec: &NetworkPolicySpec,
+        namespace: &str,
+    ) {
+        if has_policy_type(spec, "Ingress") {
             for (_, rules) in selected.iter_mut() {
                 rules.ingress.get_or_insert_default();
             }
             for rule in spec.ingress.iter().flatten() {
-                self.let_in(selected, rule, namespace);
+                self.add_ingress(selected, rule, namespace);
             }
         }
-        if is_about(spec, "Egress") {
+        if has_policy_type(spec, "Egress") {
             let rules = spec.egress.iter().flatten();
-            let out: Vec<Allowance> = rules.flat_map(|rule| self.way_out(rule, namespace)).collect();
+            let out: Vec<Allowance> =
+                rules.flat_map(|rule| self.egress_allowances(rule, namespace)).collect();
             for (_, rules) in selected.iter_mut() {
                 rules.egress.get_or_insert_default().extend(out.iter().cloned());
             }
@@ -205,18 +212,18 @@ impl<'a> Cluster<'a> {
     }
 
     /// The names of ports are those of each pod that is connected to.
-    fn let_in(
+    fn add_ingress(
         &mut self,
         selected: &mut [&mut (&Pod, PodRules)],
         rule: &NetworkPolicyIngressRule,
         namespace: &str,
     ) {
         let peers = self.resolve(rule.from.as_deref(), namespace);
-        let peers = self.position(peers);
+        let peers = self.intern(peers);
         let listed = rule.ports.as_deref().unwrap_or_default();
         for (pod, rules) in selected.iter_mut() {
             let ports: Vec<PortRange> =
-                listed.iter().filter_map(|port| range(port).or_else(|| named(port, pod))).collect();
+                listed.iter().filter_map(|port| range(port).or_else(|| named_port(port, pod))).collect();
             if listed.is_empty() || !ports.is_empty() {
                 rules.ingress.get_or_insert_default().push(Allowance { peers, ports });
             }
@@ -224,25 +231,25 @@ impl<'a> Cluster<'a> {
     }
 
     /// The same way out for all; a port's name leads to each pod that has one of that name.
-    fn way_out(&mut self, rule: &NetworkPolicyEgressRule, namespace: &str) -> Vec<Allowance> {
+    fn egress_allowances(&mut self, rule: &NetworkPolicyEgressRule, namespace: &str) -> Vec<Allowance> {
         let peers = self.resolve(rule.to.as_deref(), namespace);
         let listed = rule.ports.as_deref().unwrap_or_default();
         let mut allowances = Vec::new();
         for port in listed {
             let mut by_number: BTreeMap<u16, (PortRange, BTreeSet<IpAddr>)> = BTreeMap::new();
             for pod in self.pods.values().flatten() {
-                let Some(range) = named(port, pod) else { continue };
-                let meant = pod.addresses.iter().filter(|address| peers.contains(address));
-                by_number.entry(range.first).or_insert_with(|| (range, BTreeSet::new())).1.extend(meant);
+                let Some(range) = named_port(port, pod) else { continue };
+                let matching = pod.addresses.iter().filter(|address| peers.contains(address));
+                by_number.entry(range.first).or_insert_with(|| (range, BTreeSet::new())).1.extend(matching);
             }
             for (range, addresses) in by_number.into_values() {
                 let peers = Peers { addresses: addresses.into_iter().collect(), ..Peers::default() };
-                allowances.push(Allowance { peers: self.position(peers), ports: vec![range] });
+                allowances.push(Allowance { peers: self.intern(peers), ports: vec![range] });
             }
         }
         let ports: Vec<PortRange> = listed.iter().filter_map(range).collect();
         if listed.is_empty() || !ports.is_empty() {
-            allowances.push(Allowance { peers: self.position(peers), ports });
+            allowances.push(Allowance { peers: self.intern(peers), ports });
         }
         allowances
     }
@@ -257,11 +264,12 @@ impl<'a> Cluster<'a> {
                 Some(ip_block) => blocks.extend(block(ip_block)),
                 None => {
                     let selector = peer.pod_selector.as_ref();
-                    let there = self.pods.iter().filter(|(name, _)| self.is_meant(peer, name, namespace));
-                    let meant = there
+                    let there =
+                        self.pods.iter().filter(|(name, _)| self.matches_namespace(peer, name, namespace));
+                    let matching = there
                         .flat_map(|(_, pods)| pods)
                         .filter(|pod| selector.is_none_or(|one| selects(one, Some(&pod.labels))));
-                    addresses.extend(meant.flat_map(|pod| &pod.addresses));
+                    addresses.extend(matching.flat_map(|pod| &pod.addresses));
                 }
             }
         }
@@ -269,7 +277,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Whether a peer of a policy in `namespace` may be a pod of the namespace called `name`.
-    fn is_meant(&self, peer: &NetworkPolicyPeer, name: &str, namespace: &str) -> bool {
+    fn matches_namespace(&self, peer: &NetworkPolicyPeer, name: &str, namespace: &str) -> bool {
         match &peer.namespace_selector {
             Some(selector) => self.namespaces.get(name).is_some_and(|labels| selects(selector, *labels)),
             None => peer.pod_selector.is_some() && name == namespace,
@@ -277,7 +285,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Where a set is; equal ones are there once.
-    fn position(&mut self, peers: Peers) -> u32 {
+    fn intern(&mut self, peers: Peers) -> u32 {
         if let Some(position) = self.positions.get(&peers) {
             return *position;
         }
@@ -327,7 +335,7 @@ impl From<&core::Pod> for Pod {
             node: spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
             addresses: status.filter(|_| !has_ended).map(addresses).unwrap_or_default(),
             ports: spec.map(ports).unwrap_or_default(),
-            shares_host: spec.and_then(|spec| spec.host_network).unwrap_or(false),
+            host_network: spec.and_then(|spec| spec.host_network).unwrap_or(false),
         }
     }
 }
@@ -393,13 +401,13 @@ fn ports(spec: &core::PodSpec) -> Vec<(String, Protocol, u16)> {
     let all = spec.containers.iter().chain(sidecars);
     all.flat_map(|container| container.ports.iter().flatten())
         .filter_map(|port| {
-            Some((port.name.clone()?, protocol(port.protocol.as_deref())?, number(port.container_port)?))
+            Some((port.name.clone()?, protocol(port.protocol.as_deref())?, port_number(port.container_port)?))
         })
         .collect()
 }
 
 /// Whether a policy isolates for a direction. The API server fills the types in; the rule is the same.
-fn is_about(spec: &NetworkPolicySpec, direction: &str) -> bool {
+fn has_policy_type(spec: &NetworkPolicySpec, direction: &str) -> bool {
     match spec.policy_types.as_deref() {
         Some(types) if !types.is_empty() => types.iter().any(|one| one == direction),
         _ => direction == "Ingress" || spec.egress.as_ref().is_some_and(|rules| !rules.is_empty()),
@@ -417,14 +425,16 @@ fn range(port: &NetworkPolicyPort) -> Option<PortRange> {
     let protocol = protocol(port.protocol.as_deref())?;
     let (first, last) = match &port.port {
         None => (1, u16::MAX),
-        Some(IntOrString::Int(first)) => (number(*first)?, number(port.end_port.unwrap_or(*first))?),
+        Some(IntOrString::Int(first)) => {
+            (port_number(*first)?, port_number(port.end_port.unwrap_or(*first))?)
+        }
         Some(IntOrString::String(_)) => return None,
     };
     Some(PortRange { protocol, first, last })
 }
 
 /// The port of a pod that a rule gives by name.
-fn named(port: &NetworkPolicyPort, pod: &Pod) -> Option<PortRange> {
+fn named_port(port: &NetworkPolicyPort, pod: &Pod) -> Option<PortRange> {
     let Some(IntOrString::String(name)) = &port.port else { return None };
     let protocol = protocol(port.protocol.as_deref())?;
     let (.., number) = pod.ports.iter().find(|(known, of, _)| known == name && *of == protocol)?;

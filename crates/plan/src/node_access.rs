@@ -8,13 +8,13 @@ use crate::rbac::{Attributes, Target};
 use crate::storage::local_path;
 
 /// Beginning of the names of nodes' users.
-const USER: &str = "system:node:";
+const NODE_USER_PREFIX: &str = "system:node:";
 /// The group that they must be in.
 const GROUP: &str = "system:nodes";
 /// Why a node may not list what it may get.
 const INDIVIDUAL: &str = "can only get individual resources of this type";
 /// Where nodes keep their leases.
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The references of volume sources to secrets that are for nodes; others are for who attaches or grows.
 const VOLUME_SECRETS: [&str; 4] =
@@ -22,18 +22,18 @@ const VOLUME_SECRETS: [&str; 4] =
 
 /// What there is to say of a node's question.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum NodeDecision {
     /// Yes, as far as the role of nodes goes.
     ByRole,
     /// The same, if one of the node's pods refers to the object.
     IfRelated,
     /// Not by being a node, because.
-    No(String),
+    NotAllowed(String),
 }
 
 /// What a list or watch is narrowed to.
 #[derive(Clone, Copy, Debug)]
-pub enum Selected<'a> {
+pub enum SelectorKey<'a> {
     /// Objects with this field.
     Field(&'a str),
     /// Objects with this label.
@@ -43,85 +43,89 @@ pub enum Selected<'a> {
 /// The node that a user is, if it is one.
 #[must_use]
 pub fn node_of<'a>(user: &'a str, groups: &[String]) -> Option<&'a str> {
-    user.strip_prefix(USER).filter(|_| groups.iter().any(|group| group == GROUP))
+    user.strip_prefix(NODE_USER_PREFIX).filter(|_| groups.iter().any(|group| group == GROUP))
 }
 
 /// Decides for a node. `selected` is the value that the request's selectors demand of a field or label.
 #[must_use]
 pub fn decide(
     node: &str,
-    what: &Attributes<'_>,
-    selected: impl Fn(Selected<'_>) -> Option<String>,
-) -> Answer {
-    let Target::Resource { group, plural, subresource, namespace, name } = what.target else {
-        return Answer::ByRole;
+    request: &Attributes<'_>,
+    selected: impl Fn(SelectorKey<'_>) -> Option<String>,
+) -> NodeDecision {
+    let Target::Resource { group, plural, subresource, namespace, name } = request.target else {
+        return NodeDecision::ByRole;
     };
-    let is_read = matches!(what.verb, "get" | "list" | "watch");
-    let is_single = matches!(what.verb, "get" | "create" | "update" | "patch" | "delete");
-    let no = |why: &str| Answer::No(why.to_owned());
+    let is_read = matches!(request.verb, "get" | "list" | "watch");
+    let is_single = matches!(request.verb, "get" | "create" | "update" | "patch" | "delete");
+    let not_allowed = |reason: &str| NodeDecision::NotAllowed(reason.to_owned());
     match (group, plural, subresource) {
         // What it may change of them is for admission to say.
-        ("", "persistentvolumes", None) if is_read || what.verb == "patch" => match name {
-            Some(_) => Answer::IfRelated,
-            None if selected(Selected::Label(local_path::NODE)).as_deref() == Some(node) => Answer::ByRole,
-            None => no(INDIVIDUAL),
+        ("", "persistentvolumes", None) if is_read || request.verb == "patch" => match name {
+            Some(_) => NodeDecision::IfRelated,
+            None if selected(SelectorKey::Label(local_path::NODE)).as_deref() == Some(node) => {
+                NodeDecision::ByRole
+            }
+            None => not_allowed(INDIVIDUAL),
         },
         ("", "secrets" | "configmaps", None) => match name {
-            _ if !is_read => no("can only read resources of this type"),
-            _ if namespace.is_none() => no("can only read namespaced object of this type"),
-            None => no("No Object name found"),
-            Some(_) => Answer::IfRelated,
+            _ if !is_read => not_allowed("can only read resources of this type"),
+            _ if namespace.is_none() => not_allowed("can only read namespaced object of this type"),
+            None => not_allowed("No Object name found"),
+            Some(_) => NodeDecision::IfRelated,
         },
         ("", "persistentvolumeclaims" | "persistentvolumes", None)
         | ("storage.k8s.io", "volumeattachments", None) => {
-            if what.verb == "get" && name.is_some() {
-                Answer::IfRelated
+            if request.verb == "get" && name.is_some() {
+                NodeDecision::IfRelated
             } else {
-                no(INDIVIDUAL)
+                not_allowed(INDIVIDUAL)
             }
         }
-        ("", "persistentvolumeclaims", Some("status")) if matches!(what.verb, "update" | "patch") => {
-            Answer::IfRelated
+        ("", "persistentvolumeclaims", Some("status")) if matches!(request.verb, "update" | "patch") => {
+            NodeDecision::IfRelated
         }
-        ("", "persistentvolumeclaims", Some("status")) => no("can only get/update/patch this type"),
-        ("resource.k8s.io", "resourceclaims", None) if what.verb == "get" => Answer::IfRelated,
-        ("resource.k8s.io", "resourceclaims", _) => no(INDIVIDUAL),
+        ("", "persistentvolumeclaims", Some("status")) => not_allowed("can only get/update/patch this type"),
+        ("resource.k8s.io", "resourceclaims", None) if request.verb == "get" => NodeDecision::IfRelated,
+        ("resource.k8s.io", "resourceclaims", _) => not_allowed(INDIVIDUAL),
         // What it may make is for admission to say.
-        ("resource.k8s.io", "resourceslices", None) if what.verb == "create" => Answer::ByRole,
-        ("resource.k8s.io", "resourceslices", None) if is_single => Answer::IfRelated,
+        ("resource.k8s.io", "resourceslices", None) if request.verb == "create" => NodeDecision::ByRole,
+        ("resource.k8s.io", "resourceslices", None) if is_single => NodeDecision::IfRelated,
         ("resource.k8s.io", "resourceslices", None)
-            if selected(Selected::Field("spec.nodeName")).as_deref() != Some(node) =>
+            if selected(SelectorKey::Field("spec.nodeName")).as_deref() != Some(node) =>
         {
-            no("can only list/watch/deletecollection resourceslices with nodeName field selector")
+            not_allowed("can only list/watch/deletecollection resourceslices with nodeName field selector")
         }
-        ("", "serviceaccounts", None) if what.verb == "get" => Answer::IfRelated,
-        ("", "serviceaccounts", Some("token")) if what.verb == "create" => Answer::IfRelated,
-        ("", "serviceaccounts", _) => no("can only create tokens for individual service accounts"),
+        ("", "serviceaccounts", None) if request.verb == "get" => NodeDecision::IfRelated,
+        ("", "serviceaccounts", Some("token")) if request.verb == "create" => NodeDecision::IfRelated,
+        ("", "serviceaccounts", _) => not_allowed("can only create tokens for individual service accounts"),
         ("", "nodes", None | Some("status")) if is_read && name != Some(node) => {
             let other = name.map_or_else(|| "all nodes".to_owned(), |name| format!("'{name}'"));
-            Answer::No(format!("node '{node}' cannot read {other}, only its own Node object"))
+            NodeDecision::NotAllowed(format!("node '{node}' cannot read {other}, only its own Node object"))
         }
         ("", "pods", None) if is_read => match name {
-            Some(_) => Answer::IfRelated,
-            None if selected(Selected::Field("spec.nodeName")).as_deref() == Some(node) => Answer::ByRole,
-            None => no("can only list/watch pods with spec.nodeName field selector"),
+            Some(_) => NodeDecision::IfRelated,
+            None if selected(SelectorKey::Field("spec.nodeName")).as_deref() == Some(node) => {
+                NodeDecision::ByRole
+            }
+            None => not_allowed("can only list/watch pods with spec.nodeName field selector"),
         },
         ("coordination.k8s.io", "leases", _) if !is_single => {
-            no("can only get, create, update, patch, or delete a node lease")
+            not_allowed("can only get, create, update, patch, or delete a node lease")
         }
-        ("coordination.k8s.io", "leases", _) if namespace != Some(LEASES) => {
-            no("can only access leases in the \"kube-node-lease\" system namespace")
+        ("coordination.k8s.io", "leases", _) if namespace != Some(LEASE_NAMESPACE) => {
+            not_allowed("can only access leases in the \"kube-node-lease\" system namespace")
         }
-        ("coordination.k8s.io", "leases", _) if what.verb != "create" && name != Some(node) => {
-            no("can only access node lease with the same name as the requesting node")
+        ("coordination.k8s.io", "leases", _) if request.verb != "create" && name != Some(node) => {
+            not_allowed("can only access node lease with the same name as the requesting node")
         }
         ("storage.k8s.io", "csinodes", _) if !is_single => {
-            no("can only get, create, update, patch, or delete a CSINode")
+            not_allowed("can only get, create, update, patch, or delete a CSINode")
         }
-        ("storage.k8s.io", "csinodes", _) if what.verb != "create" && name != Some(node) => {
-            no("can only access CSINode with the same name as the requesting node")
+        ("storage.k8s.io", "csinodes", _) if request.verb != "create" && name != Some(node) => {
+            not_allowed("can only access CSINode with the same name as the requesting node")
         }
-        _ => Answer::ByRole,
+        _ => NodeDecision::ByRole,
     }
 }
 
@@ -180,14 +184,14 @@ pub fn references(pod: &Value) -> Vec<(&'static str, String)> {
 
 /// The images that a pod names, for containers and volumes. None of a mirror pod, which its node has written itself.
 pub fn scheduled_images(pod: &Value) -> impl Iterator<Item = &str> {
-    const PLACES: [(&str, &str); 4] = [
+    const IMAGE_POINTERS: [(&str, &str); 4] = [
         ("/spec/containers", "/image"),
         ("/spec/initContainers", "/image"),
         ("/spec/ephemeralContainers", "/image"),
         ("/spec/volumes", "/image/reference"),
     ];
     let is_mirror = coracle_api::meta::annotation(pod, "kubernetes.io/config.mirror").is_some();
-    PLACES.into_iter().filter(move |_| !is_mirror).flat_map(|(list, image)| {
+    IMAGE_POINTERS.into_iter().filter(move |_| !is_mirror).flat_map(|(list, image)| {
         let items = pod.pointer(list).and_then(Value::as_array).into_iter().flatten();
         items.filter_map(move |item| item.pointer(image)?.as_str())
     })
@@ -204,16 +208,16 @@ pub fn refers(pod: &Value, plural: &str, name: &str) -> bool {
 #[must_use]
 pub fn volume_refers(volume: &Value, namespace: &str, secret: &str) -> bool {
     let own = volume.pointer("/spec/claimRef").map(|claim| text(claim, "namespace")).unwrap_or_default();
-    let is_meant = |named: &str, within: &str| {
+    let is_match = |named: &str, within: &str| {
         named == secret && (if within.is_empty() { own } else { within }) == namespace
     };
     let spec = volume.get("spec").and_then(Value::as_object);
     spec.into_iter().flat_map(serde_json::Map::values).any(|source| {
-        is_meant(text(source, "secretName"), text(source, "secretNamespace"))
+        is_match(text(source, "secretName"), text(source, "secretNamespace"))
             || VOLUME_SECRETS
                 .iter()
                 .filter_map(|key| source.get(*key))
-                .any(|reference| is_meant(text(reference, "name"), text(reference, "namespace")))
+                .any(|reference| is_match(text(reference, "name"), text(reference, "namespace")))
     })
 }
 
@@ -231,29 +235,50 @@ mod tests {
         };
         assert_eq!(node_of("system:node:n", &groups), Some("n"));
         assert_eq!(node_of("system:node:n", &[]), None);
-        assert_eq!(ask("get", "", "nodes", None, Some("n")), Answer::ByRole);
+        assert_eq!(ask("get", "", "nodes", None, Some("n")), NodeDecision::ByRole);
         assert_eq!(
             ask("get", "", "nodes", None, Some("m")),
-            Answer::No("node 'n' cannot read 'm', only its own Node object".into())
+            NodeDecision::NotAllowed("node 'n' cannot read 'm', only its own Node object".into())
         );
-        assert_eq!(ask("list", "", "secrets", Some("a"), None), Answer::No("No Object name found".into()));
-        assert_eq!(ask("get", "", "secrets", Some("a"), Some("s")), Answer::IfRelated);
-        assert!(matches!(ask("list", "", "pods", None, None), Answer::No(_)));
-        assert!(matches!(ask("get", "", "secrets", None, Some("s")), Answer::No(_)));
-        assert_eq!(ask("list", "", "persistentvolumeclaims", Some("a"), None), Answer::No(INDIVIDUAL.into()));
-        assert_eq!(ask("get", "storage.k8s.io", "volumeattachments", None, Some("a")), Answer::IfRelated);
-        assert_eq!(ask("create", "resource.k8s.io", "resourceslices", None, None), Answer::ByRole);
-        assert_eq!(ask("get", "resource.k8s.io", "resourceslices", None, Some("a")), Answer::IfRelated);
-        assert_eq!(ask("create", "coordination.k8s.io", "leases", Some(LEASES), None), Answer::ByRole);
-        assert!(matches!(ask("get", "coordination.k8s.io", "leases", Some("a"), Some("n")), Answer::No(_)));
-        assert_eq!(ask("list", "", "services", None, None), Answer::ByRole);
-        assert_eq!(ask("patch", "", "persistentvolumes", None, Some("v")), Answer::IfRelated);
-        assert!(matches!(ask("delete", "", "persistentvolumes", None, Some("v")), Answer::No(_)));
-        assert!(matches!(ask("watch", "", "persistentvolumes", None, None), Answer::No(_)));
-        assert_eq!(ask("get", "resource.k8s.io", "resourceclaims", Some("a"), Some("c")), Answer::IfRelated);
+        assert_eq!(
+            ask("list", "", "secrets", Some("a"), None),
+            NodeDecision::NotAllowed("No Object name found".into())
+        );
+        assert_eq!(ask("get", "", "secrets", Some("a"), Some("s")), NodeDecision::IfRelated);
+        assert!(matches!(ask("list", "", "pods", None, None), NodeDecision::NotAllowed(_)));
+        assert!(matches!(ask("get", "", "secrets", None, Some("s")), NodeDecision::NotAllowed(_)));
+        assert_eq!(
+            ask("list", "", "persistentvolumeclaims", Some("a"), None),
+            NodeDecision::NotAllowed(INDIVIDUAL.into())
+        );
+        assert_eq!(
+            ask("get", "storage.k8s.io", "volumeattachments", None, Some("a")),
+            NodeDecision::IfRelated
+        );
+        assert_eq!(ask("create", "resource.k8s.io", "resourceslices", None, None), NodeDecision::ByRole);
+        assert_eq!(ask("get", "resource.k8s.io", "resourceslices", None, Some("a")), NodeDecision::IfRelated);
+        assert_eq!(
+            ask("create", "coordination.k8s.io", "leases", Some(LEASE_NAMESPACE), None),
+            NodeDecision::ByRole
+        );
+        assert!(matches!(
+            ask("get", "coordination.k8s.io", "leases", Some("a"), Some("n")),
+            NodeDecision::NotAllowed(_)
+        ));
+        assert_eq!(ask("list", "", "services", None, None), NodeDecision::ByRole);
+        assert_eq!(ask("patch", "", "persistentvolumes", None, Some("v")), NodeDecision::IfRelated);
+        assert!(matches!(
+            ask("delete", "", "persistentvolumes", None, Some("v")),
+            NodeDecision::NotAllowed(_)
+        ));
+        assert!(matches!(ask("watch", "", "persistentvolumes", None, None), NodeDecision::NotAllowed(_)));
+        assert_eq!(
+            ask("get", "resource.k8s.io", "resourceclaims", Some("a"), Some("c")),
+            NodeDecision::IfRelated
+        );
         assert!(matches!(
             ask("deletecollection", "resource.k8s.io", "resourceslices", None, None),
-            Answer::No(_)
+            NodeDecision::NotAllowed(_)
         ));
         let target = Target::Resource {
             group: "",
@@ -262,9 +287,10 @@ mod tests {
             namespace: None,
             name: None,
         };
-        let what = Attributes { user: "system:node:n", groups: &groups, verb: "watch", target };
-        let own = |selected: Selected<'_>| matches!(selected, Selected::Label(_)).then(|| "n".to_owned());
-        assert_eq!(decide("n", &what, own), Answer::ByRole);
+        let request = Attributes { user: "system:node:n", groups: &groups, verb: "watch", target };
+        let own =
+            |selected: SelectorKey<'_>| matches!(selected, SelectorKey::Label(_)).then(|| "n".to_owned());
+        assert_eq!(decide("n", &request, own), NodeDecision::ByRole);
     }
 
     #[test]

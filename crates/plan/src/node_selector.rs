@@ -22,8 +22,8 @@ pub fn matches_term(term: &NodeSelectorTerm, node: &Node) -> bool {
         return false;
     }
     let field = |key: &str| if key == NAME_FIELD { node.metadata.name.as_deref() } else { None };
-    labels.iter().all(|rule| holds(rule, label(node, &rule.key)))
-        && fields.iter().all(|rule| holds(rule, field(&rule.key)))
+    labels.iter().all(|rule| matches_requirement(rule, label(node, &rule.key)))
+        && fields.iter().all(|rule| matches_requirement(rule, field(&rule.key)))
 }
 
 /// The names of the only nodes that can match, where the terms say so: a daemon's pod names
@@ -55,7 +55,7 @@ pub fn matches_any(selector: &NodeSelector, node: &Node) -> bool {
     selector.node_selector_terms.iter().any(|term| matches_term(term, node))
 }
 
-fn holds(rule: &NodeSelectorRequirement, value: Option<&str>) -> bool {
+fn matches_requirement(rule: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     let operator = Operator::from_name(&rule.operator);
     operator.is_some_and(|operator| operator.matches(value, rule.values.as_deref().unwrap_or_default()))
 }

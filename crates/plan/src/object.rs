@@ -90,15 +90,15 @@ pub fn label<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
 
 /// Whether every wanted label is there.
 #[must_use]
-pub fn has_labels(wanted: &Labels, labels: Option<&Labels>) -> bool {
-    wanted.iter().all(|(key, value)| labels.and_then(|all| all.get(key)) == Some(value))
+pub fn has_labels(required: &Labels, labels: Option<&Labels>) -> bool {
+    required.iter().all(|(key, value)| labels.and_then(|all| all.get(key)) == Some(value))
 }
 
 /// Whether a selector matches these labels. An empty selector matches everything; an operator
 /// that is unknown matches nothing.
 #[must_use]
 pub fn selects(selector: &LabelSelector, labels: Option<&Labels>) -> bool {
-    selector.match_labels.as_ref().is_none_or(|wanted| has_labels(wanted, labels))
+    selector.match_labels.as_ref().is_none_or(|required| has_labels(required, labels))
         && selector.match_expressions.iter().flatten().all(|one| satisfies(one, labels))
 }
 
@@ -133,13 +133,13 @@ pub enum Claim {
 pub fn claim<O: TypedObject, K: TypedObject>(owner: &O, selector: &LabelSelector, object: &K) -> Claim {
     let (own, meta) = (owner.metadata(), object.metadata());
     let matches = selects(selector, meta.labels.as_ref());
-    let going = is_deleting(own) || is_deleting(meta);
+    let deleting = is_deleting(own) || is_deleting(meta);
     match controller_of(meta) {
         Some(controller) if controller.uid != uid(own) => Claim::Leave,
         Some(_) if matches => Claim::Keep,
-        Some(_) if going => Claim::Leave,
+        Some(_) if deleting => Claim::Leave,
         Some(_) => Claim::Release(release(own, object, &[])),
-        None if matches && !going => Claim::Adopt(strategic(
+        None if matches && !deleting => Claim::Adopt(strategic(
             object,
             json!({ "metadata": {
                 "uid": meta.uid,
@@ -151,13 +151,13 @@ pub fn claim<O: TypedObject, K: TypedObject>(owner: &O, selector: &LabelSelector
 }
 
 /// The write by which an owner lets an object go, and takes the finalizers with it by which it holds it.
-fn release<K: TypedObject>(own: &ObjectMeta, object: &K, holds: &[&str]) -> Write {
+fn release<K: TypedObject>(own: &ObjectMeta, object: &K, finalizers: &[&str]) -> Write {
     let mut metadata = json!({
         "uid": object.metadata().uid,
         "ownerReferences": [{ "$patch": "delete", "uid": own.uid }],
     });
-    if !holds.is_empty() {
-        metadata["$deleteFromPrimitiveList/finalizers"] = json!(holds);
+    if !finalizers.is_empty() {
+        metadata["$deleteFromPrimitiveList/finalizers"] = json!(finalizers);
     }
     strategic(object, json!({ "metadata": metadata }))
 }
@@ -169,7 +169,7 @@ pub(crate) fn claim_pods<'a, O: TypedObject>(
     selector: &LabelSelector,
     pods: impl IntoIterator<Item = &'a Arc<Pod>>,
     may_adopt: impl Fn(&Pod) -> bool,
-    holds: &[&str],
+    finalizers: &[&str],
     plan: &mut Plan,
 ) -> Vec<&'a Pod> {
     let mut claimed = Vec::new();
@@ -184,7 +184,7 @@ pub(crate) fn claim_pods<'a, O: TypedObject>(
             }
             Claim::Release(_) => {
                 plan.note(Reason::ReleasesPod(name(&pod.metadata).to_owned()));
-                plan.write(release(owner.metadata(), pod, holds));
+                plan.write(release(owner.metadata(), pod, finalizers));
             }
             Claim::Adopt(_) | Claim::Leave => {}
         }

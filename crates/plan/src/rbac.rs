@@ -349,12 +349,12 @@ impl Index {
 
     /// The grant that allows `what`, or `None` when nothing does.
     #[must_use]
-    pub fn allows(&self, what: &Attributes<'_>) -> Option<Grant<'_>> {
-        if what.groups.iter().any(|g| g == MASTERS) {
+    pub fn allows(&self, request: &Attributes<'_>) -> Option<Grant<'_>> {
+        if request.groups.iter().any(|g| g == MASTERS) {
             return Some(Grant::Master);
         }
-        self.granted(what.user, what.groups, what.target.namespace())
-            .find(|(_, slot)| self.rules(slot).iter().any(|rule| rule.allows(what.verb, &what.target)))
+        self.granted(request.user, request.groups, request.target.namespace())
+            .find(|(_, slot)| self.rules(slot).iter().any(|rule| rule.allows(request.verb, &request.target)))
             .map(|(subject, slot)| {
                 let role = &self.roles[slot.role].key;
                 Grant::Binding {
@@ -410,10 +410,10 @@ impl Index {
         groups: &'q [String],
         namespace: Option<&'q str>,
     ) -> impl Iterator<Item = ((&'static str, &'s str), &'s BindingSlot)> + use<'s, 'q> {
-        let of_user = self.users.get_key_value(user).map(|found| ("User", found)).into_iter();
-        let of_groups =
+        let user_grants = self.users.get_key_value(user).map(|found| ("User", found)).into_iter();
+        let group_grants =
             groups.iter().filter_map(move |g| Some(("Group", self.groups.get_key_value(g.as_str())?)));
-        let subjects = of_user.chain(of_groups);
+        let subjects = user_grants.chain(group_grants);
         let everywhere = subjects.clone().map(|(kind, (name, grants))| (kind, name, &grants.cluster));
         let here = subjects
             .filter_map(move |(kind, (name, grants))| Some((kind, name, grants.namespaced.get(namespace?)?)));
@@ -498,7 +498,9 @@ fn resource_matches(pattern: &str, plural: &str, subresource: Option<&str>) -> b
     }
     match (pattern.split_once('/'), subresource) {
         (None, None) => pattern == plural,
-        (Some((resource, sub)), Some(wanted)) => sub == wanted && (resource == ANY || resource == plural),
+        (Some((resource, sub)), Some(requested)) => {
+            sub == requested && (resource == ANY || resource == plural)
+        }
         _ => false,
     }
 }
@@ -517,9 +519,9 @@ const ATOMS_MAX: usize = 100_000;
 /// The part of `wanted` that `owned` does not cover, one verb, group and resource (and name)
 /// per rule: what somebody who owns `owned` may not hand out. Empty when all is covered.
 #[must_use]
-pub fn uncovered(owned: &[&Rule], wanted: &[Rule]) -> Vec<Rule> {
+pub fn uncovered(owned: &[&Rule], requested: &[Rule]) -> Vec<Rule> {
     let mut parts = Vec::new();
-    for rule in wanted {
+    for rule in requested {
         if parts.len().saturating_add(rule.atoms_count()) > ATOMS_MAX {
             parts.push(rule.clone());
         } else {

@@ -33,7 +33,8 @@ pub const HOST_ADDRESS: &str = "network.coracle.dev/host-address";
 /// On an EndpointSlice: the Service it belongs to.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// On a Service whose addresses another proxy serves, or nobody.
-const NOT_OURS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
+const SKIP_PROXY_LABELS: [&str; 2] =
+    ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
 /// Namespace and name of the Service at which pods ask for names.
 const NAME_SERVER: (&str, &str) = ("kube-system", "kube-dns");
 /// Session affinity lasts this long where the Service does not say, as in Kubernetes.
@@ -158,8 +159,8 @@ pub struct HostRoute {
 
 impl Routing {
     /// The routing as an autonomous node uses it; see [`Service::keep_to_node`].
-    pub fn keep_to_node(&mut self, node: &str) {
-        self.services.iter_mut().for_each(|service| service.keep_to_node(node));
+    pub fn prefer_local(&mut self, node: &str) {
+        self.services.iter_mut().for_each(|service| service.prefer_local(node));
     }
 
     /// Where pods ask their node for names, if they do.
@@ -172,7 +173,7 @@ impl Service {
     /// The Service as an autonomous node uses it, which cannot know when it will be cut off. Its own endpoints are ready
     /// although the cluster took it for away, and a port with such endpoints leads to no others. Names of a headless
     /// Service still tell all.
-    pub fn keep_to_node(&mut self, node: &str) {
+    pub fn prefer_local(&mut self, node: &str) {
         for port in &mut self.ports {
             for endpoint in port.endpoints.iter_mut().filter(|one| one.node == node) {
                 endpoint.ready |= endpoint.serving && !endpoint.terminating;
@@ -228,7 +229,7 @@ pub fn slice_bucket(slice: &discovery::EndpointSlice) -> Vec<String> {
 
 /// Whether a change of a Node can change the routing: most do not, since every heartbeat
 /// changes its status.
-pub fn node_matters(old: &core::Node, new: &core::Node) -> bool {
+pub fn affects_routing(old: &core::Node, new: &core::Node) -> bool {
     node(old) != node(new) || is_autonomous(old) != is_autonomous(new)
 }
 
@@ -263,8 +264,8 @@ fn service(object: &core::Service, slices: &Slices<'_>) -> Option<Service> {
     }
     service.cluster_ips = cluster_ips(spec);
     let labels = object.metadata.labels.as_ref();
-    let is_others = labels.is_some_and(|all| NOT_OURS.iter().any(|label| all.contains_key(*label)));
-    if is_others && !service.cluster_ips.is_empty() {
+    let is_skipped = labels.is_some_and(|all| SKIP_PROXY_LABELS.iter().any(|label| all.contains_key(*label)));
+    if is_skipped && !service.cluster_ips.is_empty() {
         // The name still leads to the address, and whoever serves that has the node ports too.
         return Some(service);
     }
@@ -321,13 +322,13 @@ fn service_port(port: &core::ServicePort, slices: &[&discovery::EndpointSlice]) 
                 candidate.name.as_deref().unwrap_or_default() == name
                     && self::protocol(candidate.protocol.as_deref()) == Some(protocol)
             })
-            .and_then(|found| number(found.port?))
+            .and_then(|found| port_number(found.port?))
     };
     Some(Port {
         name: name.to_owned(),
         protocol,
-        port: number(port.port)?,
-        node_port: port.node_port.and_then(number).unwrap_or(0),
+        port: port_number(port.port)?,
+        node_port: port.node_port.and_then(port_number).unwrap_or(0),
         endpoints: endpoints(slices, target),
     })
 }
@@ -406,7 +407,7 @@ fn host_routes(slice: &discovery::EndpointSlice) -> Vec<HostRoute> {
         .zip(hosts.split(','))
         .filter_map(|(address, host)| Some((address.parse().ok()?, host.parse().ok()?)))
         .collect();
-    let ports = slice.ports.iter().flatten().filter_map(|port| number(port.port?));
+    let ports = slice.ports.iter().flatten().filter_map(|port| port_number(port.port?));
     ports
         .flat_map(|port| masters.iter().map(move |(ip, to)| HostRoute { from: (*ip, port).into(), to: *to }))
         .collect()
@@ -421,7 +422,7 @@ pub(crate) fn protocol(text: Option<&str>) -> Option<Protocol> {
     }
 }
 
-pub(crate) fn number(port: i32) -> Option<u16> {
+pub(crate) fn port_number(port: i32) -> Option<u16> {
     u16::try_from(port).ok().filter(|port| *port != 0)
 }
 
@@ -570,7 +571,7 @@ mod tests {
 
     #[test]
     fn what_another_proxy_serves_has_a_name_only() {
-        for label in NOT_OURS {
+        for label in SKIP_PROXY_LABELS {
             let mut service = web();
             service.metadata.labels = Some([(label.to_owned(), "other".to_owned())].into());
             let slices = [slice("web-1", Some(("http", 8080)), vec![at("10.128.0.2")])];
@@ -635,7 +636,7 @@ mod tests {
         let mut held = living.clone();
         held.metadata.deletion_timestamp = serde_json::from_str(r#""2026-01-01T00:00:00Z""#).unwrap();
         let fits = |object| uid.starts_with(&node(object).unwrap().uid_prefix);
-        assert!(fits(&living) && !fits(&held) && node_matters(&living, &held));
+        assert!(fits(&living) && !fits(&held) && affects_routing(&living, &held));
     }
 
     #[test]
@@ -650,13 +651,13 @@ mod tests {
 
         let mut beat = far.clone();
         beat.status = Some(core::NodeStatus::default());
-        assert!(!node_matters(&far, &beat));
+        assert!(!affects_routing(&far, &beat));
         let mut successor = far.clone();
         successor.metadata.uid = Some("0f3c9a1e-7b52-4d6e-9a44-1c2d3e4f5a6b".to_owned());
-        assert!(node_matters(&far, &successor));
+        assert!(affects_routing(&far, &successor));
         assert_eq!(node(&successor).unwrap().uid_prefix, "0f3c9a1e");
         beat.metadata.annotations = None;
-        assert!(node_matters(&far, &beat));
+        assert!(affects_routing(&far, &beat));
     }
 
     #[test]
@@ -701,7 +702,7 @@ mod tests {
                 Port { name: String::new(), protocol: Protocol::Tcp, port: 80, node_port: 0, endpoints };
             let cluster_ips = if is_headless { Vec::new() } else { vec![[10, 0, 0, 9].into()] };
             let mut service = Service { cluster_ips, ports: vec![port], ..Service::default() };
-            service.keep_to_node("a");
+            service.prefer_local("a");
             service.ports[0]
                 .endpoints
                 .iter()

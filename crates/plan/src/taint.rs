@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{Taint, Toleration};
 /// Whether a toleration is meant for a taint. Empty fields mean any.
 #[must_use]
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let any_or = |wanted: &Option<String>, has: &str| {
-        wanted.as_deref().is_none_or(|wanted| wanted.is_empty() || wanted == has)
+    let any_or = |tolerated: &Option<String>, actual: &str| {
+        tolerated.as_deref().is_none_or(|tolerated| tolerated.is_empty() || tolerated == actual)
     };
     if !any_or(&toleration.effect, &taint.effect) || !any_or(&toleration.key, &taint.key) {
         return false;

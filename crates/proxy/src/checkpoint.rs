@@ -18,9 +18,9 @@ use tokio::sync::watch;
 /// that keeps changing, the file is minutes behind.
 const WRITE_BYTES_PER_S: u64 = 1024;
 /// Changes that come within this time are written together.
-const SETTLE: Duration = Duration::from_millis(200);
+const DEBOUNCE: Duration = Duration::from_millis(200);
 /// The generation of what is restored: older than any other, so it never replaces what a network has.
-const OLDEST: u64 = 1;
+const RESTORED_GENERATION: u64 = 1;
 
 /// The file, and what is to be in it.
 pub(crate) struct Checkpoint {
@@ -37,22 +37,24 @@ impl Checkpoint {
     /// What was saved; none if the file is missing or damaged.
     pub(crate) fn load(&self) -> Option<SyncRequest> {
         let request = SyncRequest::decode(&*fs::read(&self.path).ok()?).ok()?;
-        (request.generation == OLDEST).then_some(request)
+        (request.generation == RESTORED_GENERATION).then_some(request)
     }
 
     /// Notes a routing for saving. One without policies is not: it would open all pods after a restart.
-    pub(crate) fn note(&self, request: &SyncRequest) {
+    pub(crate) fn update(&self, request: &SyncRequest) {
         if request.policies.is_some() {
-            self.latest.send_replace(SyncRequest { generation: OLDEST, ..request.clone() }.encode_to_vec());
+            self.latest.send_replace(
+                SyncRequest { generation: RESTORED_GENERATION, ..request.clone() }.encode_to_vec(),
+            );
         }
     }
 
     /// Saves what is noted, for ever.
-    pub(crate) async fn keep_saved(&self) {
+    pub(crate) async fn save_loop(&self) {
         let mut changes = self.latest.subscribe();
         changes.mark_changed();
         while changes.changed().await.is_ok() {
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(DEBOUNCE).await;
             changes.mark_unchanged();
             let written_bytes = self.save().await;
             tokio::time::sleep(Duration::from_millis(written_bytes * 1000 / WRITE_BYTES_PER_S)).await;
@@ -62,7 +64,7 @@ impl Checkpoint {
     /// Saves what is noted now; how many bytes that took.
     pub(crate) async fn save(&self) -> u64 {
         let (path, bytes) = (self.path.clone(), self.latest.borrow().clone());
-        let work = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             if bytes.is_empty() || fs::read(&path).is_ok_and(|saved| saved == bytes) {
                 return 0;
             }
@@ -71,14 +73,14 @@ impl Checkpoint {
             }
             bytes.len() as u64
         });
-        work.await.unwrap_or(0)
+        task.await.unwrap_or(0)
     }
 }
 
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let fresh = path.with_extension("new");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
+    let temp_path = path.with_extension("new");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(fresh, path)
+    fs::rename(temp_path, path)
 }

@@ -67,22 +67,22 @@ impl HealthServers {
         self.failed.retain(|address, _| checks.contains_key(address));
         for (address, check) in checks {
             if let Some(server) = self.servers.get(&address) {
-                server.check.send_if_modified(|known| std::mem::replace(known, check.clone()) != check);
+                server.check.send_if_modified(|current| std::mem::replace(current, check.clone()) != check);
                 continue;
             }
             match TcpListener::bind(address).await {
                 Ok(listener) => {
                     self.failed.remove(&address);
-                    let (check, answers) = watch::channel(check);
-                    let task = AbortOnDropHandle::new(tokio::spawn(serve(listener, answers)));
+                    let (check, receiver) = watch::channel(check);
+                    let task = AbortOnDropHandle::new(tokio::spawn(serve(listener, receiver)));
                     self.servers.insert(address, HealthServer { check, _task: task });
                 }
                 Err(error) => {
-                    let why = error.to_string();
-                    if self.failed.insert(address, why.clone()).as_ref() != Some(&why)
+                    let cause = error.to_string();
+                    if self.failed.insert(address, cause.clone()).as_ref() != Some(&cause)
                         && let Some(service) = services.get(Some(&check.namespace), &check.service)
                     {
-                        let message = format!("the health check cannot listen on {address}: {why}");
+                        let message = format!("the health check cannot listen on {address}: {cause}");
                         self.recorder.event(&reference(&service), Type::Warning, REASON, &message);
                     }
                 }
@@ -91,15 +91,15 @@ impl HealthServers {
     }
 }
 
-async fn serve(listener: TcpListener, answers: watch::Receiver<HealthCheck>) {
-    let turns = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    while let Ok(turn) = Arc::clone(&turns).acquire_owned().await {
+async fn serve(listener: TcpListener, receiver: watch::Receiver<HealthCheck>) {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let answers = answers.clone();
+                let receiver = receiver.clone();
                 tokio::spawn(async move {
-                    converse(stream, answers).await;
-                    drop(turn);
+                    serve_connection(stream, receiver).await;
+                    drop(permit);
                 });
             }
             // The process has no descriptors left, for now.
@@ -108,11 +108,11 @@ async fn serve(listener: TcpListener, answers: watch::Receiver<HealthCheck>) {
     }
 }
 
-async fn converse(stream: TcpStream, answers: watch::Receiver<HealthCheck>) {
-    let mut changes = answers.clone();
+async fn serve_connection(stream: TcpStream, receiver: watch::Receiver<HealthCheck>) {
+    let mut changes = receiver.clone();
     let service = service_fn(|_| {
-        let answer = answer(&answers.borrow());
-        async move { Ok::<_, Infallible>(answer) }
+        let response = health_response(&receiver.borrow());
+        async move { Ok::<_, Infallible>(response) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
@@ -126,7 +126,7 @@ async fn converse(stream: TcpStream, answers: watch::Receiver<HealthCheck>) {
     }
 }
 
-fn answer(check: &HealthCheck) -> Response<String> {
+fn health_response(check: &HealthCheck) -> Response<String> {
     let body = json!({
         "service": { "namespace": check.namespace, "name": check.service },
         "localEndpoints": check.local_endpoints,
@@ -151,7 +151,7 @@ mod tests {
     fn a_node_without_endpoints_is_not_to_be_used() {
         let check =
             |local_endpoints| HealthCheck { namespace: "ns".into(), service: "web".into(), local_endpoints };
-        let (none, two) = (answer(&check(0)), answer(&check(2)));
+        let (none, two) = (health_response(&check(0)), health_response(&check(2)));
         assert_eq!((none.status().as_u16(), two.status().as_u16()), (503, 200));
         assert_eq!(two.headers()[WEIGHT], "2");
         let told: serde_json::Value = serde_json::from_str(two.body()).unwrap();

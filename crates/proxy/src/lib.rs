@@ -36,7 +36,7 @@ use coracle_plan::health_check::health_checks;
 use coracle_plan::networkpolicy::Rules;
 use coracle_plan::object;
 use coracle_plan::scale_to_zero::ACTIVATION;
-use coracle_plan::services::{self, Routing, SERVICE_NAME, node_matters, routing};
+use coracle_plan::services::{self, Routing, SERVICE_NAME, affects_routing, routing};
 use futures::future::{BoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::{Node, Service as KubeService};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -50,19 +50,19 @@ use tracing::{debug, info, warn};
 
 use crate::checkpoint::Checkpoint;
 use crate::health::HealthServers;
-use crate::lifeline::Lifeline;
+use crate::lifeline::RestartDetector;
 use crate::policies::Policies;
-use crate::problems::Problems;
+use crate::problems::PortProblems;
 
 /// Between the ends of two syncs at least this long, and [`PAUSE_FACTOR`] times what the
 /// last one took, so that a large cluster in motion costs a bounded share of a core.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
+const SYNC_INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// The longest pause: how stale a node's routing may be in a very large cluster.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-const PAUSE_FACTOR: u32 = 4;
+const SYNC_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL_FACTOR: u32 = 4;
 /// Endpoints that were sent alone are followed by a full sync, which their names need, after this many pauses. So few
 /// wake-ups meet one that is under way.
-const FOLLOW_UP_PAUSES: u32 = 20;
+const FOLLOW_UP_INTERVALS: u32 = 20;
 /// Pauses after a failed sync, doubling.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -141,7 +141,7 @@ impl Service {
         };
         let saving = async {
             match &checkpoint {
-                Some(checkpoint) => checkpoint.keep_saved().await,
+                Some(checkpoint) => checkpoint.save_loop().await,
                 None => std::future::pending().await,
             }
         };
@@ -230,17 +230,17 @@ struct Changes {
 }
 
 /// The informers have been shut down.
-struct Ended;
+struct InformersEnded;
 
 impl Changes {
     /// Waits for a change that may matter; the slice, if it is of one. Cancel safe.
-    async fn next(&mut self) -> Result<Option<Arc<EndpointSlice>>, Ended> {
+    async fn next(&mut self) -> Result<Option<Arc<EndpointSlice>>, InformersEnded> {
         loop {
             tokio::select! {
-                change = self.services.next() => return change.map(|_| None).ok_or(Ended),
-                change = self.slices.next() => return Ok(Some(Arc::clone(change.ok_or(Ended)?.object()))),
+                change = self.services.next() => return change.map(|_| None).ok_or(InformersEnded),
+                change = self.slices.next() => return Ok(Some(Arc::clone(change.ok_or(InformersEnded)?.object()))),
                 Some(Ok(())) = OptionFuture::from(self.directory.as_mut().map(NodeDirectory::changed)) => return Ok(None),
-                change = self.nodes.next() => if matters(&change.ok_or(Ended)?) {
+                change = self.nodes.next() => if is_relevant(&change.ok_or(InformersEnded)?) {
                     return Ok(None);
                 },
             }
@@ -254,9 +254,9 @@ impl Changes {
     }
 }
 
-fn matters(change: &Change<Node>) -> bool {
+fn is_relevant(change: &Change<Node>) -> bool {
     match change {
-        Change::Updated { old, new } => node_matters(old, new),
+        Change::Updated { old, new } => affects_routing(old, new),
         Change::Added(_) | Change::Deleted(_) => true,
     }
 }
@@ -267,8 +267,8 @@ struct Proxy {
     cluster: Cluster,
     policies: Policies,
     network: NodeNetworkClient<Channel>,
-    lifeline: Lifeline,
-    problems: Problems,
+    restart_detector: RestartDetector,
+    problems: PortProblems,
     health: HealthServers,
     client: kube::Client,
     /// Reports load, from the first Service that scales to zero on.
@@ -291,8 +291,8 @@ impl Proxy {
         let channel = coracle_cri::connect_lazy(&config.network_endpoint);
         Self {
             network: NodeNetworkClient::new(channel),
-            lifeline: Lifeline::new(&config.network_endpoint),
-            problems: Problems::new(recorder.clone()),
+            restart_detector: RestartDetector::new(&config.network_endpoint),
+            problems: PortProblems::new(recorder.clone()),
             health: HealthServers::new(recorder),
             client,
             load: None,
@@ -318,7 +318,7 @@ impl Proxy {
                     .is_err_and(|status| status.code() == Code::Unavailable)
                 {
                     failures += 1;
-                    tokio::time::sleep(retry_pause(failures)).await;
+                    tokio::time::sleep(retry_delay(failures)).await;
                 }
             }
             std::future::pending().await
@@ -330,28 +330,28 @@ impl Proxy {
         let mut failures = 0;
         loop {
             let started = Instant::now();
-            self.serve_health().await;
-            let pause = match self.sync().await {
+            self.update_health_checks().await;
+            let interval = match self.sync().await {
                 Ok(()) => {
                     failures = 0;
-                    (started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)
+                    (started.elapsed() * SYNC_INTERVAL_FACTOR).clamp(SYNC_INTERVAL_MIN, SYNC_INTERVAL_MAX)
                 }
                 Err(status) => {
                     self.sent = None;
                     failures += 1;
                     debug!(%status, failures, "the node network was not programmed");
-                    tokio::time::sleep(retry_pause(failures)).await;
+                    tokio::time::sleep(retry_delay(failures)).await;
                     continue;
                 }
             };
-            if self.wait(&mut changes, pause).await.is_err() {
+            if self.wait(&mut changes, interval).await.is_err() {
                 return;
             }
         }
     }
 
     /// Answers load balancers by what the node has now.
-    async fn serve_health(&mut self) {
+    async fn update_health_checks(&mut self) {
         let Some(address) = self.cluster.address(&self.config.node_name) else { return };
         let (services, slices) = (self.cluster.services.list(), self.cluster.slices.list());
         let checks = health_checks(&services, &slices, &self.config.node_name);
@@ -359,25 +359,26 @@ impl Proxy {
     }
 
     /// Waits for a reason to sync again, and at least for `pause`. Meanwhile it sends the endpoints that cannot wait.
-    async fn wait(&mut self, changes: &mut Changes, pause: Duration) -> Result<(), Ended> {
-        let earliest = Instant::now() + pause;
-        let retry = (self.problems.any() || self.health.any_failed()).then_some(earliest + PROBLEM_RETRY);
+    async fn wait(&mut self, changes: &mut Changes, interval: Duration) -> Result<(), InformersEnded> {
+        let earliest = Instant::now() + interval;
+        let retry =
+            (self.problems.needs_retry() || self.health.any_failed()).then_some(earliest + PROBLEM_RETRY);
         let mut due = retry;
         while due.is_none_or(|due| Instant::now() < due) {
-            let wanted = tokio::select! {
+            let sync_at = tokio::select! {
                 change = changes.next() => match change? {
-                    Some(slice) if self.sync_endpoints(&slice).await => Instant::now() + pause * FOLLOW_UP_PAUSES,
+                    Some(slice) if self.sync_endpoints(&slice).await => Instant::now() + interval * FOLLOW_UP_INTERVALS,
                     _ => earliest,
                 },
-                change = self.policies.next() => change.map(|()| earliest).ok_or(Ended)?,
-                () = self.lifeline.lost() => {
+                change = self.policies.next() => change.map(|()| earliest).ok_or(InformersEnded)?,
+                () = self.restart_detector.disconnected() => {
                     info!("the node network has restarted");
                     self.sent = None;
                     earliest
                 }
                 () = sleep_until(due.unwrap_or(earliest)), if due.is_some() => break,
             };
-            due = Some(due.map_or(wanted, |due| due.min(wanted)));
+            due = Some(due.map_or(sync_at, |due| due.min(sync_at)));
         }
         if retry.is_some() && due == retry {
             self.sent = None;
@@ -399,21 +400,24 @@ impl Proxy {
             return false;
         };
         if self.cluster.is_autonomous(&self.config.node_name) {
-            service.keep_to_node(&self.config.node_name);
+            service.prefer_local(&self.config.node_name);
         }
         self.sent = None;
-        let answer = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync_endpoints(wire::service(&service)));
-        matches!(answer.await, Ok(Ok(_)))
+        let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync_endpoints(wire::service(&service)));
+        matches!(result.await, Ok(Ok(_)))
     }
 
     /// Sends the routing and what policies say, unless the network has it.
     async fn sync(&mut self) -> Result<(), tonic::Status> {
         // Before the routing is sent, so that a restart in between is not missed.
-        self.lifeline.hold().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+        self.restart_detector
+            .connect()
+            .await
+            .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         self.policies.ready().await;
         let mut routing = self.cluster.routing();
         if self.cluster.is_autonomous(&self.config.node_name) {
-            routing.keep_to_node(&self.config.node_name);
+            routing.prefer_local(&self.config.node_name);
         }
         if self.load.is_none() && routing.services.iter().any(|service| service.activation_timeout.is_some())
         {
@@ -428,12 +432,12 @@ impl Proxy {
         let (routing, rules) = &state;
         let request = wire::request(routing, rules.as_ref(), self.generation, &self.config.cluster_domain);
         if let Some(checkpoint) = &self.checkpoint {
-            checkpoint.note(&request);
+            checkpoint.update(&request);
         }
-        let answer = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync(request))
+        let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync(request))
             .await
             .map_err(|_| tonic::Status::deadline_exceeded("no answer to the sync"))?;
-        let response = answer.inspect_err(report)?.into_inner();
+        let response = result.inspect_err(log_rejection)?.into_inner();
         self.problems.update(&self.cluster.services, response.problems);
         self.sent = Some(state);
         Ok(())
@@ -442,7 +446,7 @@ impl Proxy {
 
 /// A refusal is a fault of ours or of a second proxy, and worth a line; an absent network
 /// is not.
-fn report(status: &tonic::Status) {
+fn log_rejection(status: &tonic::Status) {
     if !matches!(status.code(), Code::Unavailable | Code::Unimplemented) {
         warn!(%status, "the node network refused the routing");
     }
@@ -455,7 +459,7 @@ fn next_generation(last: u64) -> u64 {
     micros.max(last.saturating_add(1))
 }
 
-fn retry_pause(failures: u32) -> Duration {
+fn retry_delay(failures: u32) -> Duration {
     let doubled = RETRY_MIN.saturating_mul(1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX));
     doubled.min(RETRY_MAX)
 }
@@ -474,8 +478,8 @@ mod tests {
 
     #[test]
     fn retries_slow_down_to_a_limit() {
-        assert_eq!(retry_pause(1), RETRY_MIN);
-        assert_eq!(retry_pause(2), RETRY_MIN * 2);
-        assert_eq!(retry_pause(100), RETRY_MAX);
+        assert_eq!(retry_delay(1), RETRY_MIN);
+        assert_eq!(retry_delay(2), RETRY_MIN * 2);
+        assert_eq!(retry_delay(100), RETRY_MAX);
     }
 }

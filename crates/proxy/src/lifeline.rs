@@ -9,12 +9,12 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 
 /// An idle connection to the network's socket.
-pub(crate) struct Lifeline {
+pub(crate) struct RestartDetector {
     path: PathBuf,
     connection: Option<UnixStream>,
 }
 
-impl Lifeline {
+impl RestartDetector {
     pub(crate) fn new(endpoint: &Path) -> Self {
         let path = endpoint
             .strip_prefix("unix:/")
@@ -23,7 +23,7 @@ impl Lifeline {
     }
 
     /// Connects, if it is not connected.
-    pub(crate) async fn hold(&mut self) -> io::Result<()> {
+    pub(crate) async fn connect(&mut self) -> io::Result<()> {
         if self.connection.is_none() {
             self.connection = Some(UnixStream::connect(&self.path).await?);
         }
@@ -31,7 +31,7 @@ impl Lifeline {
     }
 
     /// Waits until the connection ends. Cancel safe; never ends while there is none.
-    pub(crate) async fn lost(&mut self) {
+    pub(crate) async fn disconnected(&mut self) {
         let Some(connection) = &mut self.connection else {
             return std::future::pending().await;
         };
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn endpoints_are_paths_with_or_without_a_scheme() {
         for endpoint in ["/run/x.sock", "unix:///run/x.sock"] {
-            assert_eq!(Lifeline::new(Path::new(endpoint)).path, Path::new("/run/x.sock"));
+            assert_eq!(RestartDetector::new(Path::new(endpoint)).path, Path::new("/run/x.sock"));
         }
     }
 }

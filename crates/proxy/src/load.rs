@@ -12,21 +12,24 @@ use tonic::transport::Channel;
 use tracing::debug;
 
 /// The pause after the stream has ended, as when the network restarts.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Follows the network's load for ever.
 pub(crate) async fn report(mut network: NodeNetworkClient<Channel>, reporter: Reporter) {
     let mut gauges = Gauges { reporter, active: HashMap::new() };
     loop {
-        if let Err(status) = follow(&mut network, &mut gauges).await {
+        if let Err(status) = watch_load(&mut network, &mut gauges).await {
             debug!(%status, "the load of the node network is not known");
         }
         gauges.set(Load::default());
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-async fn follow(network: &mut NodeNetworkClient<Channel>, gauges: &mut Gauges) -> Result<(), tonic::Status> {
+async fn watch_load(
+    network: &mut NodeNetworkClient<Channel>,
+    gauges: &mut Gauges,
+) -> Result<(), tonic::Status> {
     let mut loads = network.watch_load(WatchLoadRequest {}).await?.into_inner();
     while let Some(load) = loads.message().await? {
         gauges.set(load);

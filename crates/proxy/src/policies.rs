@@ -20,7 +20,7 @@ use tracing::warn;
 
 /// How long routing waits for policies, pods and namespaces to be read; an API server may not let the proxy
 /// read them, and Services are to work all the same. Until then the network keeps the rules that it has.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What rules are made of.
 pub(crate) struct Policies {
@@ -30,13 +30,13 @@ pub(crate) struct Policies {
     /// `None` until there is a policy.
     members: Option<Members>,
     /// Something could not be read in time.
-    gave_up: bool,
+    timed_out: bool,
 }
 
 /// Whom selectors may mean.
 struct Members {
-    pods: Informer<Member>,
-    pod_changes: Subscription<Member>,
+    pods: Informer<PolicyPod>,
+    pod_changes: Subscription<PolicyPod>,
     namespaces: Informer<Namespace>,
     namespace_changes: Subscription<Namespace>,
 }
@@ -45,20 +45,20 @@ impl Policies {
     pub(crate) fn new(informers: &Informers) -> Self {
         let policies: Informer<NetworkPolicy> = informers.get();
         let changes = policies.subscribe();
-        Self { informers: informers.clone(), policies, changes, members: None, gave_up: false }
+        Self { informers: informers.clone(), policies, changes, members: None, timed_out: false }
     }
 
     /// Waits until what there is has been read, but not for ever.
     pub(crate) async fn ready(&mut self) {
-        let patience = if self.gave_up { Duration::ZERO } else { READ_TIMEOUT };
-        let is_late = tokio::time::timeout(patience, self.read()).await.is_err();
-        if is_late && !self.gave_up {
+        let timeout = if self.timed_out { Duration::ZERO } else { SYNC_TIMEOUT };
+        let is_late = tokio::time::timeout(timeout, self.synced()).await.is_err();
+        if is_late && !self.timed_out {
             warn!("NetworkPolicies, or pods and namespaces, cannot be read: new policies do not hold yet");
         }
-        self.gave_up = is_late;
+        self.timed_out = is_late;
     }
 
-    async fn read(&mut self) {
+    async fn synced(&mut self) {
         self.policies.synced().await;
         if self.members.is_none() && !self.policies.is_empty() {
             self.members = Some(Members::new(&self.informers));
@@ -79,7 +79,7 @@ impl Policies {
             return Some(Rules::default());
         }
         // A first policy may have come just now; its change is still to be heard of.
-        let members = self.members.as_ref().filter(|members| members.are_read())?;
+        let members = self.members.as_ref().filter(|members| members.has_synced())?;
         let pods = members.pods.list();
         let name_server = name_server.map(networkpolicy::Pod::name_server);
         let pods: Vec<&networkpolicy::Pod> =
@@ -91,11 +91,11 @@ impl Policies {
     /// are there already; `None` once the informers have ended. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<()> {
         loop {
-            let is_read = self.policies.has_synced();
+            let is_synced = self.policies.has_synced();
             let matters = match &mut self.members {
                 None => tokio::select! {
                     change = self.changes.next() => change.map(|_| true),
-                    () = self.policies.synced(), if !is_read => Some(true),
+                    () = self.policies.synced(), if !is_synced => Some(true),
                 },
                 Some(members) => tokio::select! {
                     change = self.changes.next() => change.map(|_| true),
@@ -120,33 +120,34 @@ impl Policies {
 
 impl Members {
     fn new(informers: &Informers) -> Self {
-        let (pods, namespaces): (Informer<Member>, Informer<Namespace>) = (informers.get(), informers.get());
+        let (pods, namespaces): (Informer<PolicyPod>, Informer<Namespace>) =
+            (informers.get(), informers.get());
         let (pod_changes, namespace_changes) = (pods.subscribe(), namespaces.subscribe());
         Self { pods, pod_changes, namespaces, namespace_changes }
     }
 
-    fn are_read(&self) -> bool {
+    fn has_synced(&self) -> bool {
         self.pods.has_synced() && self.namespaces.has_synced()
     }
 
     /// Whether the next change may matter. That all has been read does.
     async fn next(&mut self) -> Option<bool> {
-        let is_read = self.are_read();
+        let is_synced = self.has_synced();
         let (pods, namespaces) = (&self.pods, &self.namespaces);
         let read = async {
             pods.synced().await;
             namespaces.synced().await;
         };
         tokio::select! {
-            change = self.pod_changes.next() => change.as_ref().map(matters),
+            change = self.pod_changes.next() => change.as_ref().map(is_relevant),
             change = self.namespace_changes.next() => change.map(|_| true),
-            () = read, if !is_read => Some(true),
+            () = read, if !is_synced => Some(true),
         }
     }
 }
 
 /// Most changes of a pod are news of its containers.
-fn matters(change: &Change<Member>) -> bool {
+fn is_relevant(change: &Change<PolicyPod>) -> bool {
     match change {
         Change::Updated { old, new } => old.pod != new.pod,
         Change::Added(_) | Change::Deleted(_) => true,
@@ -156,13 +157,13 @@ fn matters(change: &Change<Member>) -> bool {
 /// A pod, as far as policies go.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(from = "Pod")]
-struct Member {
+struct PolicyPod {
     /// What an informer tells objects and their versions apart by.
     metadata: ObjectMeta,
     pod: networkpolicy::Pod,
 }
 
-impl From<Pod> for Member {
+impl From<Pod> for PolicyPod {
     fn from(pod: Pod) -> Self {
         let facts = networkpolicy::Pod::from(&pod);
         let ObjectMeta { name, namespace, uid, resource_version, .. } = pod.metadata;
@@ -171,7 +172,7 @@ impl From<Pod> for Member {
     }
 }
 
-impl Resource for Member {
+impl Resource for PolicyPod {
     type DynamicType = ();
     type Scope = NamespaceResourceScope;
 
@@ -207,7 +208,7 @@ mod tests {
 
     #[test]
     fn news_of_containers_do_not_matter() {
-        let read = |version: &str, app: &str| -> Arc<Member> {
+        let read = |version: &str, app: &str| -> Arc<PolicyPod> {
             let text = format!(
                 r#"{{"metadata": {{"name": "a", "uid": "u", "resourceVersion": "{version}", "labels": {{"app": "{app}"}}}},
                 "status": {{"phase": "Running", "startTime": "2026-01-01T00:00:0{version}Z"}}}}"#
@@ -216,7 +217,7 @@ mod tests {
         };
         let (one, same, other) = (read("1", "a"), read("2", "a"), read("3", "b"));
         assert_eq!(same.metadata.resource_version.as_deref(), Some("2"));
-        assert!(!matters(&Change::Updated { old: Arc::clone(&one), new: same }));
-        assert!(matters(&Change::Updated { old: one, new: other }));
+        assert!(!is_relevant(&Change::Updated { old: Arc::clone(&one), new: same }));
+        assert!(is_relevant(&Change::Updated { old: one, new: other }));
     }
 }

@@ -8,24 +8,24 @@ use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use tracing::warn;
 
 /// The problems of the last sync.
-pub(crate) struct Problems {
+pub(crate) struct PortProblems {
     recorder: Recorder,
-    known: Vec<PortProblem>,
+    reported: Vec<PortProblem>,
 }
 
-impl Problems {
+impl PortProblems {
     pub(crate) fn new(recorder: Recorder) -> Self {
-        Self { recorder, known: Vec::new() }
+        Self { recorder, reported: Vec::new() }
     }
 
     /// Whether any port is to be tried again. One with a fallback is not: a process does not gain privileges.
-    pub(crate) fn any(&self) -> bool {
-        self.known.iter().any(|problem| problem.fallback_port == 0)
+    pub(crate) fn needs_retry(&self) -> bool {
+        self.reported.iter().any(|problem| problem.fallback_port == 0)
     }
 
     /// Records those of a sync.
     pub(crate) fn update(&mut self, services: &Informer<Service>, problems: Vec<PortProblem>) {
-        for problem in problems.iter().filter(|problem| !self.known.contains(problem)) {
+        for problem in problems.iter().filter(|problem| !self.reported.contains(problem)) {
             warn!(
                 namespace = problem.namespace,
                 service = problem.service,
@@ -39,7 +39,7 @@ impl Problems {
             let (reason, message) = describe(problem);
             self.recorder.event(&reference(&service), Type::Warning, reason, &message);
         }
-        self.known = problems;
+        self.reported = problems;
     }
 }
 

@@ -8,32 +8,32 @@ use serde_json::json;
 /// A request is refused, in the words of the distribution specification.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct Refusal {
-    pub(crate) code: StatusCode,
+pub(crate) struct RegistryError {
+    pub(crate) status: StatusCode,
     /// One of the specification's error codes.
-    pub(crate) word: &'static str,
+    pub(crate) error_code: &'static str,
     pub(crate) message: String,
     /// Where an upload continues, for one that began elsewhere.
     pub(crate) headers: HeaderMap,
 }
 
-pub(crate) type Answer = Result<Response<Body>, Refusal>;
+pub(crate) type HandlerResult = Result<Response<Body>, RegistryError>;
 
-impl Refusal {
-    pub(crate) fn new(code: StatusCode, word: &'static str, message: impl Into<String>) -> Self {
-        Self { code, word, message: message.into(), headers: HeaderMap::new() }
+impl RegistryError {
+    pub(crate) fn new(status: StatusCode, error_code: &'static str, message: impl Into<String>) -> Self {
+        Self { status, error_code, message: message.into(), headers: HeaderMap::new() }
     }
 
-    pub(crate) fn not_found(word: &'static str, what: impl std::fmt::Display) -> Self {
-        Self::new(StatusCode::NOT_FOUND, word, format!("{what} is not known to this registry"))
+    pub(crate) fn not_found(error_code: &'static str, what: impl std::fmt::Display) -> Self {
+        Self::new(StatusCode::NOT_FOUND, error_code, format!("{what} is not known to this registry"))
     }
 
-    pub(crate) fn bad_request(word: &'static str, message: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, word, message)
+    pub(crate) fn bad_request(error_code: &'static str, message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, error_code, message)
     }
 
     /// The disk or the store does not do its part.
-    pub(crate) fn broken(what: &'static str) -> impl Fn(Box<dyn std::error::Error + Send + Sync>) -> Self {
+    pub(crate) fn internal(what: &'static str) -> impl Fn(Box<dyn std::error::Error + Send + Sync>) -> Self {
         move |error| {
             tracing::error!(%error, "the registry cannot {what}");
             Self::new(
@@ -46,40 +46,44 @@ impl Refusal {
 
     /// Nobody asked, and somebody might get an answer: says how to be somebody.
     pub(crate) fn unauthorized() -> Self {
-        let mut refusal = Self::new(
+        let mut error = Self::new(
             StatusCode::UNAUTHORIZED,
             "UNAUTHORIZED",
             "authentication required: a token of the cluster as password, or a client certificate",
         );
         let challenge = HeaderValue::from_static("Basic realm=\"coracle\"");
-        refusal.headers.insert(WWW_AUTHENTICATE, challenge);
-        refusal
+        error.headers.insert(WWW_AUTHENTICATE, challenge);
+        error
     }
 
     pub(crate) fn into_response(self) -> Response<Body> {
-        let body = json!({"errors": [{"code": self.word, "message": self.message}]}).to_string();
+        let body = json!({"errors": [{"code": self.error_code, "message": self.message}]}).to_string();
         let mut response = Response::new(Body::from(body));
-        *response.status_mut() = self.code;
+        *response.status_mut() = self.status;
         *response.headers_mut() = self.headers;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         response
     }
 }
 
-impl From<coracle_store::Error> for Refusal {
+impl From<coracle_store::Error> for RegistryError {
     fn from(error: coracle_store::Error) -> Self {
-        Self::broken("reach the cluster's store")(error.into())
+        Self::internal("reach the cluster's store")(error.into())
     }
 }
 
 /// An answer without a body.
-pub(crate) fn empty(code: StatusCode, headers: &[(&'static str, String)]) -> Response<Body> {
-    with(code, headers, Body::empty())
+pub(crate) fn empty(status: StatusCode, headers: &[(&'static str, String)]) -> Response<Body> {
+    with_body(status, headers, Body::empty())
 }
 
-pub(crate) fn with(code: StatusCode, headers: &[(&'static str, String)], body: Body) -> Response<Body> {
+pub(crate) fn with_body(
+    status: StatusCode,
+    headers: &[(&'static str, String)],
+    body: Body,
+) -> Response<Body> {
     let mut response = Response::new(body);
-    *response.status_mut() = code;
+    *response.status_mut() = status;
     for (name, value) in headers {
         // Names and digests are checked before they get here; anything else is left out.
         if let Ok(value) = HeaderValue::from_str(value) {
@@ -96,7 +100,7 @@ pub(crate) fn json(value: &serde_json::Value, link: Option<String>) -> Response<
         (CONTENT_LENGTH.as_str(), text.len().to_string()),
     ];
     headers.extend(link.map(|link| ("link", link)));
-    with(StatusCode::OK, &headers, Body::from(text))
+    with_body(StatusCode::OK, &headers, Body::from(text))
 }
 
 /// That something is there now, and where.

@@ -16,7 +16,7 @@ use http::StatusCode;
 use rustix::fs::{FlockOperation, flock};
 use tokio::io::AsyncWriteExt;
 
-use crate::answer::Refusal;
+use crate::answer::RegistryError;
 
 /// How long a client may pause while it sends.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,11 +35,15 @@ pub(crate) struct Blobs {
     used: OnceLock<AtomicU64>,
 }
 
-fn failed(error: io::Error) -> Refusal {
+fn disk_error(error: io::Error) -> RegistryError {
     if error.kind() == io::ErrorKind::StorageFull {
-        return Refusal::new(StatusCode::INSUFFICIENT_STORAGE, "DENIED", "the disk of the registry is full");
+        return RegistryError::new(
+            StatusCode::INSUFFICIENT_STORAGE,
+            "DENIED",
+            "the disk of the registry is full",
+        );
     }
-    Refusal::broken("use its disk")(error.into())
+    RegistryError::internal("use its disk")(error.into())
 }
 
 impl Blobs {
@@ -57,7 +61,7 @@ impl Blobs {
     }
 
     /// Whether the quota has room for so many bytes more.
-    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+    pub(crate) fn fits_quota(&self, bytes: u64) -> bool {
         self.used().load(Ordering::Relaxed).saturating_add(bytes) <= self.quota
     }
 
@@ -67,36 +71,36 @@ impl Blobs {
     }
 
     fn size(&self) -> u64 {
-        size_of(&self.dir.join("blobs/sha256")) + size_of(&self.dir.join("uploads"))
+        dir_size(&self.dir.join("blobs/sha256")) + dir_size(&self.dir.join("uploads"))
     }
 
     /// Begins an upload; its file.
-    pub(crate) fn begin(&self, id: &str) -> Result<PathBuf, Refusal> {
+    pub(crate) fn create_upload(&self, id: &str) -> Result<PathBuf, RegistryError> {
         for sub in ["blobs/sha256", "uploads"] {
-            DirBuilder::new().recursive(true).mode(0o700).create(self.dir.join(sub)).map_err(failed)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(self.dir.join(sub)).map_err(disk_error)?;
         }
         let path = self.dir.join("uploads").join(id);
-        OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
+        OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(disk_error)?;
         Ok(path)
     }
 
     /// The file of an upload, and how much is there.
-    pub(crate) fn upload(&self, id: &str) -> Result<(PathBuf, u64), Refusal> {
+    pub(crate) fn stat_upload(&self, id: &str) -> Result<(PathBuf, u64), RegistryError> {
         let path = self.dir.join("uploads").join(id);
         match path.metadata() {
             Ok(meta) => Ok((path, meta.len())),
-            Err(_) => Err(Refusal::not_found("BLOB_UPLOAD_UNKNOWN", "this upload")),
+            Err(_) => Err(RegistryError::not_found("BLOB_UPLOAD_UNKNOWN", "this upload")),
         }
     }
 
     /// Adds a body to an upload; how much is there then. One client at a time.
-    pub(crate) async fn append(&self, path: &Path, body: Body) -> Result<u64, Refusal> {
-        let file = OpenOptions::new().append(true).open(path).map_err(failed)?;
+    pub(crate) async fn append(&self, path: &Path, body: Body) -> Result<u64, RegistryError> {
+        let file = OpenOptions::new().append(true).open(path).map_err(disk_error)?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            let what = "another request writes to this upload";
-            return Err(Refusal::new(StatusCode::CONFLICT, "BLOB_UPLOAD_INVALID", what));
+            let message = "another request writes to this upload";
+            return Err(RegistryError::new(StatusCode::CONFLICT, "BLOB_UPLOAD_INVALID", message));
         }
-        let mut length = file.metadata().map_err(failed)?.len();
+        let mut length = file.metadata().map_err(disk_error)?.len();
         let mut file = tokio::fs::File::from_std(file);
         let mut frames = body.into_data_stream();
         loop {
@@ -105,68 +109,73 @@ impl Blobs {
                 Ok(Some(Ok(bytes))) => bytes,
                 // What came is kept: the client may go on from there.
                 Ok(Some(Err(_))) | Err(_) => {
-                    file.flush().await.map_err(failed)?;
-                    return Err(Refusal::bad_request("BLOB_UPLOAD_INVALID", "the upload broke off"));
+                    file.flush().await.map_err(disk_error)?;
+                    return Err(RegistryError::bad_request("BLOB_UPLOAD_INVALID", "the upload broke off"));
                 }
             };
             let more = bytes.len() as u64;
             length += more;
             if length > BLOB_BYTES_MAX {
-                let what = format!("a blob may have {BLOB_BYTES_MAX} bytes");
-                return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID", what));
+                let message = format!("a blob may have {BLOB_BYTES_MAX} bytes");
+                return Err(RegistryError::new(StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID", message));
             }
             if self.used().fetch_add(more, Ordering::Relaxed) + more > self.quota {
                 self.used().fetch_sub(more, Ordering::Relaxed);
-                return Err(self.full());
+                return Err(self.quota_exceeded());
             }
-            file.write_all(&bytes).await.map_err(failed)?;
+            file.write_all(&bytes).await.map_err(disk_error)?;
         }
-        file.flush().await.map_err(failed)?;
+        file.flush().await.map_err(disk_error)?;
         Ok(length)
     }
 
-    pub(crate) fn full(&self) -> Refusal {
-        let what = format!("the registry holds as much as it may: {} bytes; delete some tags", self.quota);
-        Refusal::new(StatusCode::INSUFFICIENT_STORAGE, "DENIED", what)
+    pub(crate) fn quota_exceeded(&self) -> RegistryError {
+        let message = format!("the registry holds as much as it may: {} bytes; delete some tags", self.quota);
+        RegistryError::new(StatusCode::INSUFFICIENT_STORAGE, "DENIED", message)
     }
 
     /// Makes an upload the blob that it should be; its size.
-    pub(crate) async fn finish(&self, upload: PathBuf, wanted: Digest) -> Result<u64, Refusal> {
-        let (target, durable) = (self.path(&wanted), self.durable);
-        let work = move || -> Result<(u64, u64), Refusal> {
-            let (found, size) = hash(&upload).map_err(failed)?;
-            if found != wanted {
+    pub(crate) async fn commit_upload(
+        &self,
+        upload: PathBuf,
+        expected: Digest,
+    ) -> Result<u64, RegistryError> {
+        let (target, durable) = (self.path(&expected), self.durable);
+        let commit = move || -> Result<(u64, u64), RegistryError> {
+            let (actual, size) = hash(&upload).map_err(disk_error)?;
+            if actual != expected {
                 let _ = fs::remove_file(&upload);
-                return Err(Refusal::bad_request(
+                return Err(RegistryError::bad_request(
                     "DIGEST_INVALID",
-                    format!("the blob is {found}, not {wanted}"),
+                    format!("the blob is {actual}, not {expected}"),
                 ));
             }
             if durable {
-                File::open(&upload).and_then(|file| file.sync_all()).map_err(failed)?;
+                File::open(&upload).and_then(|file| file.sync_all()).map_err(disk_error)?;
             }
             // One that is there already is replaced by itself, and takes its place once.
-            let twice = if target.exists() { size } else { 0 };
-            fs::rename(&upload, &target).map_err(failed)?;
+            let duplicate_bytes = if target.exists() { size } else { 0 };
+            fs::rename(&upload, &target).map_err(disk_error)?;
             if durable && let Some(parent) = target.parent() {
-                File::open(parent).and_then(|dir| dir.sync_all()).map_err(failed)?;
+                File::open(parent).and_then(|dir| dir.sync_all()).map_err(disk_error)?;
             }
-            Ok((size, twice))
+            Ok((size, duplicate_bytes))
         };
-        let done = tokio::task::spawn_blocking(work).await;
-        let (size, twice) = done.map_err(|error| Refusal::broken("check a blob")(error.into()))??;
-        self.used().fetch_sub(twice, Ordering::Relaxed);
+        let done = tokio::task::spawn_blocking(commit).await;
+        let (size, duplicate_bytes) =
+            done.map_err(|error| RegistryError::internal("check a blob")(error.into()))??;
+        self.used().fetch_sub(duplicate_bytes, Ordering::Relaxed);
         Ok(size)
     }
 
     /// Counts what has come by another way than an upload.
-    pub(crate) fn count(&self, bytes: u64) {
+    pub(crate) fn add_usage(&self, bytes: u64) {
         self.used().fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn abandon(&self, upload: &Path) -> Result<(), Refusal> {
+    pub(crate) fn cancel_upload(&self, upload: &Path) -> Result<(), RegistryError> {
         let size = upload.metadata().map_or(0, |meta| meta.len());
-        fs::remove_file(upload).map_err(failed)?;
+        fs::remove_file(upload).map_err(disk_error)?;
         self.used().fetch_sub(size, Ordering::Relaxed);
         Ok(())
     }
@@ -191,19 +200,19 @@ impl Blobs {
     }
 }
 
-fn size_of(dir: &Path) -> u64 {
+fn dir_size(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.metadata().ok()).map(|meta| meta.len()).sum()
 }
 
 fn hash(path: &Path) -> io::Result<(Digest, u64)> {
-    let (mut file, mut hasher, mut piece, mut size) =
+    let (mut file, mut hasher, mut chunk, mut size) =
         (File::open(path)?, Hasher::default(), vec![0; 128 << 10], 0);
     loop {
-        match file.read(&mut piece)? {
+        match file.read(&mut chunk)? {
             0 => return Ok((hasher.finish(), size)),
             read => {
-                hasher.update(&piece[..read]);
+                hasher.update(&chunk[..read]);
                 size += read as u64;
             }
         }

@@ -12,10 +12,10 @@ pub(crate) const UNTAGGED_S: i64 = 7 * 24 * 3600;
 /// The same when the disk is full.
 pub(crate) const UNTAGGED_SHORT_S: i64 = 3600;
 /// Seconds for which a blob waits for the manifest that is to name it.
-pub(crate) const UNNAMED_S: i64 = 3600;
+pub(crate) const UNREFERENCED_S: i64 = 3600;
 
 /// The digests that a manifest names: blobs of an image, manifests of an index.
-pub(crate) fn named(stored: &Stored) -> Vec<Digest> {
+pub(crate) fn references(stored: &Stored) -> Vec<Digest> {
     match Document::parse(stored.text.as_bytes()) {
         Ok(Document::Image(manifest)) => manifest.blobs().map(|blob| blob.digest).collect(),
         Ok(Document::Index(index)) => index.manifests.iter().map(|entry| entry.digest).collect(),
@@ -24,10 +24,10 @@ pub(crate) fn named(stored: &Stored) -> Vec<Digest> {
 }
 
 /// The keys of the store that can go at `now`, when manifests without tags stay for `untagged_s`.
-pub(crate) fn find(all: &Inventory, untagged_s: i64, now: i64) -> Vec<String> {
+pub(crate) fn find(inventory: &Inventory, untagged_s: i64, now: i64) -> Vec<String> {
     let mut live: HashSet<(&str, Digest)> =
-        all.tags.iter().map(|(repository, _, digest)| (repository.as_str(), *digest)).collect();
-    for (repository, digest, stored) in &all.manifests {
+        inventory.tags.iter().map(|(repository, _, digest)| (repository.as_str(), *digest)).collect();
+    for (repository, digest, stored) in &inventory.manifests {
         if now.saturating_sub(stored.at) < untagged_s {
             live.insert((repository, *digest));
         }
@@ -35,9 +35,9 @@ pub(crate) fn find(all: &Inventory, untagged_s: i64, now: i64) -> Vec<String> {
     // Manifests of an index live as long as it does; an index may be in another.
     loop {
         let before = live.len();
-        for (repository, digest, stored) in &all.manifests {
+        for (repository, digest, stored) in &inventory.manifests {
             if live.contains(&(repository.as_str(), *digest)) {
-                live.extend(named(stored).into_iter().map(|digest| (repository.as_str(), digest)));
+                live.extend(references(stored).into_iter().map(|digest| (repository.as_str(), digest)));
             }
         }
         if live.len() == before {
@@ -45,9 +45,9 @@ pub(crate) fn find(all: &Inventory, untagged_s: i64, now: i64) -> Vec<String> {
         }
     }
     let manifests =
-        all.manifests.iter().filter(|(repository, digest, _)| !live.contains(&(repository, *digest)));
-    let links = all.links.iter().filter(|(repository, digest, link)| {
-        !live.contains(&(repository, *digest)) && now.saturating_sub(link.at) >= UNNAMED_S
+        inventory.manifests.iter().filter(|(repository, digest, _)| !live.contains(&(repository, *digest)));
+    let links = inventory.links.iter().filter(|(repository, digest, link)| {
+        !live.contains(&(repository, *digest)) && now.saturating_sub(link.at) >= UNREFERENCED_S
     });
     manifests
         .map(|(repository, digest, _)| manifest_key(repository, digest))
@@ -74,7 +74,7 @@ mod tests {
         let index = json!({"schemaVersion": 2, "manifests": [blob("child")]});
         let repository = || "a".to_owned();
         let link = Link { size: 1, at: 0 };
-        let all = Inventory {
+        let inventory = Inventory {
             tags: vec![(repository(), "v1".into(), d("index"))],
             manifests: vec![
                 (repository(), d("index"), stored(index, 0)),
@@ -84,11 +84,11 @@ mod tests {
             ],
             links: ["c1", "c2", "c3", "shared", "orphan"].map(|name| (repository(), d(name), link)).to_vec(),
         };
-        let gone = find(&all, 50_000, 100_000);
+        let gone = find(&inventory, 50_000, 100_000);
         assert_eq!(
             gone,
             [manifest_key("a", &d("old")), link_key("a", &d("c2")), link_key("a", &d("orphan"))]
         );
-        assert!(find(&all, 200_000, 3000).is_empty());
+        assert!(find(&inventory, 200_000, 3000).is_empty());
     }
 }

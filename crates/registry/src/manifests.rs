@@ -7,7 +7,7 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Limited};
 
-use crate::answer::{Answer, Refusal, created, empty, with};
+use crate::answer::{HandlerResult, RegistryError, created, empty, with_body};
 use crate::names::Stored;
 use crate::route::{ManifestReference, Repository};
 use crate::service::{Service, now_s};
@@ -16,13 +16,13 @@ use crate::service::{Service, now_s};
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 
 impl Service {
-    pub(crate) async fn manifest(
+    pub(crate) async fn get_manifest(
         &self,
         repository: &Repository,
-        wanted: &ManifestReference,
+        reference: &ManifestReference,
         parts: &Parts,
-    ) -> Answer {
-        let (digest, stored) = self.0.names.manifest(repository, wanted).await?;
+    ) -> HandlerResult {
+        let (digest, stored) = self.0.metadata.manifest(repository, reference).await?;
         let headers = [
             ("content-type", stored.media_type),
             ("content-length", stored.text.len().to_string()),
@@ -30,41 +30,45 @@ impl Service {
             ("etag", format!("\"{digest}\"")),
         ];
         let body = if parts.method == Method::HEAD { Body::empty() } else { Body::from(stored.text) };
-        Ok(with(StatusCode::OK, &headers, body))
+        Ok(with_body(StatusCode::OK, &headers, body))
     }
 
     pub(crate) async fn put_manifest(
         &self,
         repository: &Repository,
-        wanted: &ManifestReference,
+        reference: &ManifestReference,
         parts: &Parts,
         body: Body,
-    ) -> Answer {
-        let invalid = |why: String| Refusal::bad_request("MANIFEST_INVALID", why);
+    ) -> HandlerResult {
+        let invalid = |message: String| RegistryError::bad_request("MANIFEST_INVALID", message);
         let read = Limited::new(body, MANIFEST_BYTES_MAX).collect().await;
         let body = read.map_err(|error| invalid(format!("the manifest cannot be read: {error}")))?.to_bytes();
         let digest = Digest::of(&body);
-        if matches!(wanted, ManifestReference::Digest(wanted) if *wanted != digest) {
-            return Err(Refusal::bad_request("DIGEST_INVALID", format!("the manifest is {digest}")));
+        if matches!(reference, ManifestReference::Digest(reference) if *reference != digest) {
+            return Err(RegistryError::bad_request("DIGEST_INVALID", format!("the manifest is {digest}")));
         }
         let document = Document::parse(&body).map_err(|error| invalid(error.to_string()))?;
-        self.check(repository, &document).await?;
+        self.check_references(repository, &document).await?;
         let text = String::from_utf8(body.to_vec()).map_err(|_| invalid("it is not UTF-8".to_owned()))?;
-        let told = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let stored = Stored { media_type: media_type(&document, told), text, at: now_s() };
-        let tag = match wanted {
+        let content_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let stored = Stored { media_type: media_type(&document, content_type), text, at: now_s() };
+        let tag = match reference {
             ManifestReference::Tag(tag) => Some(tag.as_str()),
             ManifestReference::Digest(_) => None,
         };
-        self.0.names.put_manifest(repository, &digest, &stored, tag).await?;
-        self.tidy_soon();
+        self.0.metadata.put_manifest(repository, &digest, &stored, tag).await?;
+        self.trigger_gc();
         Ok(created(format!("/v2/{}/manifests/{digest}", repository.as_str()), digest))
     }
 
     /// Whether the repository has what a manifest names.
-    async fn check(&self, repository: &Repository, document: &Document) -> Result<(), Refusal> {
+    async fn check_references(
+        &self,
+        repository: &Repository,
+        document: &Document,
+    ) -> Result<(), RegistryError> {
         let missing = |what: &Digest| {
-            Refusal::bad_request(
+            RegistryError::bad_request(
                 "MANIFEST_BLOB_UNKNOWN",
                 format!("{what} was not pushed to {}", repository.as_str()),
             )
@@ -72,15 +76,15 @@ impl Service {
         match document {
             Document::Image(manifest) => {
                 for blob in manifest.blobs() {
-                    if self.0.names.linked(repository, &blob.digest).await?.is_none() {
+                    if self.0.metadata.get_link(repository, &blob.digest).await?.is_none() {
                         return Err(missing(&blob.digest));
                     }
                 }
             }
             Document::Index(index) => {
                 for entry in &index.manifests {
-                    let wanted = ManifestReference::Digest(entry.digest);
-                    if self.0.names.manifest(repository, &wanted).await.is_err() {
+                    let reference = ManifestReference::Digest(entry.digest);
+                    if self.0.metadata.manifest(repository, &reference).await.is_err() {
                         return Err(missing(&entry.digest));
                     }
                 }
@@ -92,18 +96,18 @@ impl Service {
     pub(crate) async fn delete_manifest(
         &self,
         repository: &Repository,
-        wanted: &ManifestReference,
-    ) -> Answer {
-        if !self.0.names.delete(repository, wanted).await? {
-            return Err(Refusal::not_found("MANIFEST_UNKNOWN", repository.as_str()));
+        reference: &ManifestReference,
+    ) -> HandlerResult {
+        if !self.0.metadata.delete(repository, reference).await? {
+            return Err(RegistryError::not_found("MANIFEST_UNKNOWN", repository.as_str()));
         }
-        self.tidy_soon();
+        self.trigger_gc();
         Ok(empty(StatusCode::ACCEPTED, &[]))
     }
 }
 
 /// What the manifest calls itself, else what its sender does, else what it must be.
-fn media_type(document: &Document, told: Option<&str>) -> String {
+fn media_type(document: &Document, content_type: Option<&str>) -> String {
     let (own, default) = match document {
         Document::Image(manifest) => (&manifest.media_type, media::MANIFEST),
         Document::Index(index) => (&index.media_type, media::INDEX),
@@ -111,5 +115,5 @@ fn media_type(document: &Document, told: Option<&str>) -> String {
     if !own.is_empty() {
         return own.clone();
     }
-    told.filter(|told| media::MANIFESTS.contains(told)).unwrap_or(default).to_owned()
+    content_type.filter(|content_type| media::MANIFESTS.contains(content_type)).unwrap_or(default).to_owned()
 }

@@ -16,7 +16,7 @@ use coracle_store::{DeleteRequest, KeyRange, Kv, Op, OpResponse, PutRequest, Ran
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::answer::Refusal;
+use crate::answer::RegistryError;
 use crate::route::{ManifestReference, Repository};
 
 const PREFIX: &str = "/coracle/images/";
@@ -53,7 +53,7 @@ pub(crate) struct Inventory {
 }
 
 #[derive(Clone)]
-pub(crate) struct Names(pub(crate) Arc<dyn Kv>);
+pub(crate) struct MetadataStore(pub(crate) Arc<dyn Kv>);
 
 pub(crate) fn tag_key(repository: &str, tag: &str) -> String {
     format!("{PREFIX}tags/{repository}:{tag}")
@@ -76,13 +76,13 @@ fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).unwrap_or_default()
 }
 
-impl Names {
-    async fn get<T: DeserializeOwned>(&self, key: String) -> Result<Option<T>, Refusal> {
+impl MetadataStore {
+    async fn get<T: DeserializeOwned>(&self, key: String) -> Result<Option<T>, RegistryError> {
         let found = self.0.range(RangeRequest::new(KeyRange::Key(key.into()))).await?;
         Ok(found.kvs.first().and_then(|kv| serde_json::from_slice(&kv.value).ok()))
     }
 
-    async fn write(&self, success: Vec<Op>) -> Result<Vec<OpResponse>, Refusal> {
+    async fn write(&self, success: Vec<Op>) -> Result<Vec<OpResponse>, RegistryError> {
         Ok(self.0.txn(TxnRequest { success, ..TxnRequest::default() }).await?.responses)
     }
 
@@ -90,11 +90,11 @@ impl Names {
     pub(crate) async fn manifest(
         &self,
         repository: &Repository,
-        wanted: &ManifestReference,
-    ) -> Result<(Digest, Stored), Refusal> {
+        reference: &ManifestReference,
+    ) -> Result<(Digest, Stored), RegistryError> {
         let name = repository.as_str();
-        let unknown = |what: &str| Refusal::not_found("MANIFEST_UNKNOWN", format_args!("{name}{what}"));
-        let digest = match wanted {
+        let unknown = |what: &str| RegistryError::not_found("MANIFEST_UNKNOWN", format_args!("{name}{what}"));
+        let digest = match reference {
             ManifestReference::Digest(digest) => *digest,
             ManifestReference::Tag(tag) => {
                 let found = self.get::<Digest>(tag_key(name, tag)).await?;
@@ -112,7 +112,7 @@ impl Names {
         digest: &Digest,
         stored: &Stored,
         tag: Option<&str>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RegistryError> {
         let name = repository.as_str();
         let mut writes = vec![put(manifest_key(name, digest), json(stored))];
         writes.extend(tag.map(|tag| put(tag_key(name, tag), json(digest))));
@@ -123,15 +123,15 @@ impl Names {
     pub(crate) async fn delete(
         &self,
         repository: &Repository,
-        wanted: &ManifestReference,
-    ) -> Result<bool, Refusal> {
+        reference: &ManifestReference,
+    ) -> Result<bool, RegistryError> {
         let name = repository.as_str();
-        let keys = match wanted {
+        let keys = match reference {
             ManifestReference::Tag(tag) => vec![tag_key(name, tag)],
             ManifestReference::Digest(digest) => {
                 let mut keys = vec![manifest_key(name, digest)];
-                for (tag, of) in self.tags(repository).await? {
-                    if of == *digest {
+                for (tag, target) in self.tags(repository).await? {
+                    if target == *digest {
                         keys.push(tag_key(name, &tag));
                     }
                 }
@@ -142,7 +142,7 @@ impl Names {
     }
 
     /// Whether any of them was there.
-    pub(crate) async fn delete_keys(&self, keys: Vec<String>) -> Result<bool, Refusal> {
+    pub(crate) async fn delete_keys(&self, keys: Vec<String>) -> Result<bool, RegistryError> {
         let mut any = false;
         for keys in keys.chunks(DELETES_MAX) {
             let delete = |key: &String| {
@@ -155,7 +155,7 @@ impl Names {
     }
 
     /// A repository's tags, sorted, and where they lead.
-    pub(crate) async fn tags(&self, repository: &Repository) -> Result<Vec<(String, Digest)>, Refusal> {
+    pub(crate) async fn tags(&self, repository: &Repository) -> Result<Vec<(String, Digest)>, RegistryError> {
         let prefix = tag_key(repository.as_str(), "");
         let found = self.0.range(RangeRequest::new(KeyRange::prefix(prefix.clone()))).await?;
         let tag = |kv: &coracle_store::KeyValue| {
@@ -166,26 +166,26 @@ impl Names {
     }
 
     /// Notes that a repository has a blob.
-    pub(crate) async fn link(
+    pub(crate) async fn put_link(
         &self,
         repository: &Repository,
         digest: &Digest,
         link: Link,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RegistryError> {
         self.write(vec![put(link_key(repository.as_str(), digest), json(&link))]).await.map(drop)
     }
 
     /// Whether a repository has a blob, and its size.
-    pub(crate) async fn linked(
+    pub(crate) async fn get_link(
         &self,
         repository: &Repository,
         digest: &Digest,
-    ) -> Result<Option<Link>, Refusal> {
+    ) -> Result<Option<Link>, RegistryError> {
         self.get(link_key(repository.as_str(), digest)).await
     }
 
     /// Everything, in one read.
-    pub(crate) async fn all(&self) -> Result<Inventory, Refusal> {
+    pub(crate) async fn inventory(&self) -> Result<Inventory, RegistryError> {
         let found = self.0.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
         let mut all = Inventory::default();
         for kv in &found.kvs {

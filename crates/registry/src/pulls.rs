@@ -11,22 +11,28 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
-use crate::answer::{Answer, Refusal, empty, json, with};
+use crate::answer::{HandlerResult, RegistryError, empty, json, with_body};
 use crate::names::Link;
 use crate::route::Repository;
 use crate::service::Service;
 
 /// Bytes that are read and sent at a time.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Names in one answer, unless fewer are asked for.
 const PAGE_MAX: usize = 1000;
 /// Says that another master asks, who is not to be asked in turn.
 const FROM_MASTER: &str = "x-coracle-master";
 
 impl Service {
-    pub(crate) async fn blob(&self, repository: &Repository, digest: &Digest, parts: &Parts) -> Answer {
-        let unknown = || Refusal::not_found("BLOB_UNKNOWN", format_args!("{}@{digest}", repository.as_str()));
-        let Link { size, .. } = self.0.names.linked(repository, digest).await?.ok_or_else(unknown)?;
+    pub(crate) async fn get_blob(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        parts: &Parts,
+    ) -> HandlerResult {
+        let unknown =
+            || RegistryError::not_found("BLOB_UNKNOWN", format_args!("{}@{digest}", repository.as_str()));
+        let Link { size, .. } = self.0.metadata.get_link(repository, digest).await?.ok_or_else(unknown)?;
         let mut headers = vec![
             ("content-type", "application/octet-stream".to_owned()),
             ("docker-content-digest", digest.to_string()),
@@ -40,14 +46,14 @@ impl Service {
             if parts.headers.contains_key(FROM_MASTER) {
                 return Err(unknown());
             }
-            self.fetch(repository, digest, size).await?;
+            self.fetch_from_peers(repository, digest, size).await?;
         }
         let path = self.0.blobs.find(digest).ok_or_else(unknown)?;
-        let disk = |error: std::io::Error| Refusal::broken("read a blob")(error.into());
+        let disk = |error: std::io::Error| RegistryError::internal("read a blob")(error.into());
         let mut file = tokio::fs::File::open(path).await.map_err(disk)?;
         let size = file.metadata().await.map_err(disk)?.len();
         let range = parts.headers.get(RANGE).and_then(|value| value.to_str().ok());
-        let (from, to, code) = match range.and_then(parse_range) {
+        let (from, to, status) = match range.and_then(parse_range) {
             None => (0, size, StatusCode::OK),
             Some((from, to)) if from < size => {
                 let to = to.map_or(size, |last| last.saturating_add(1)).min(size);
@@ -55,28 +61,33 @@ impl Service {
                 (from, to, StatusCode::PARTIAL_CONTENT)
             }
             Some(_) => {
-                let what = format!("the blob has {size} bytes");
-                return Err(Refusal::new(StatusCode::RANGE_NOT_SATISFIABLE, "SIZE_INVALID", what));
+                let message = format!("the blob has {size} bytes");
+                return Err(RegistryError::new(StatusCode::RANGE_NOT_SATISFIABLE, "SIZE_INVALID", message));
             }
         };
         file.seek(SeekFrom::Start(from)).await.map_err(disk)?;
         headers.push(("content-length", (to - from).to_string()));
-        let pieces = ReaderStream::with_capacity(file.take(to - from), PIECE_BYTES);
-        Ok(with(code, &headers, Body::from_stream(pieces)))
+        let chunks = ReaderStream::with_capacity(file.take(to - from), CHUNK_BYTES);
+        Ok(with_body(status, &headers, Body::from_stream(chunks)))
     }
 
     /// Gets a blob from a master that has it.
-    async fn fetch(&self, repository: &Repository, digest: &Digest, size: u64) -> Result<(), Refusal> {
-        let _turn = self.0.fetching.lock().await;
+    async fn fetch_from_peers(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        size: u64,
+    ) -> Result<(), RegistryError> {
+        let _guard = self.0.fetch_lock.lock().await;
         if self.0.blobs.find(digest).is_some() {
             return Ok(());
         }
-        let upload = self.0.blobs.begin(&format!("{:032x}", rand::random::<u128>()))?;
+        let upload = self.0.blobs.create_upload(&format!("{:032x}", rand::random::<u128>()))?;
         for master in self.0.peers.masters().await {
             match master.download(repository.as_str(), digest, size, &upload, FROM_MASTER).await {
                 Ok(()) => {
-                    self.0.blobs.count(size);
-                    return self.0.blobs.finish(upload, *digest).await.map(drop);
+                    self.0.blobs.add_usage(size);
+                    return self.0.blobs.commit_upload(upload, *digest).await.map(drop);
                 }
                 Err(error) => {
                     tracing::debug!(%digest, master = master.url, %error, "another master is asked")
@@ -84,42 +95,42 @@ impl Service {
             }
         }
         let _ = std::fs::remove_file(upload);
-        let what = format!("no master that can be reached has the blob {digest}: try again when all run");
-        Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "BLOB_UNKNOWN", what))
+        let message = format!("no master that can be reached has the blob {digest}: try again when all run");
+        Err(RegistryError::new(StatusCode::SERVICE_UNAVAILABLE, "BLOB_UNKNOWN", message))
     }
 
-    pub(crate) async fn delete_blob(&self, repository: &Repository, digest: &Digest) -> Answer {
+    pub(crate) async fn delete_blob(&self, repository: &Repository, digest: &Digest) -> HandlerResult {
         let key = crate::names::link_key(repository.as_str(), digest);
-        if !self.0.names.delete_keys(vec![key]).await? {
-            return Err(Refusal::not_found("BLOB_UNKNOWN", digest));
+        if !self.0.metadata.delete_keys(vec![key]).await? {
+            return Err(RegistryError::not_found("BLOB_UNKNOWN", digest));
         }
-        self.tidy_soon();
+        self.trigger_gc();
         Ok(empty(StatusCode::ACCEPTED, &[]))
     }
 
-    pub(crate) async fn tags(&self, repository: &Repository, parts: &Parts) -> Answer {
+    pub(crate) async fn list_tags(&self, repository: &Repository, parts: &Parts) -> HandlerResult {
         let name = repository.as_str();
         let tags: Vec<String> =
-            self.0.names.tags(repository).await?.into_iter().map(|(tag, _)| tag).collect();
+            self.0.metadata.tags(repository).await?.into_iter().map(|(tag, _)| tag).collect();
         if tags.is_empty() {
-            return Err(Refusal::not_found("NAME_UNKNOWN", name));
+            return Err(RegistryError::not_found("NAME_UNKNOWN", name));
         }
-        let (page, link) = page(tags, parts, &format!("/v2/{name}/tags/list"));
+        let (page, link) = paginate(tags, parts, &format!("/v2/{name}/tags/list"));
         Ok(json(&json!({"name": name, "tags": page}), link))
     }
 
-    pub(crate) async fn catalog(&self, parts: &Parts) -> Answer {
+    pub(crate) async fn catalog(&self, parts: &Parts) -> HandlerResult {
         let mut names: Vec<String> =
-            self.0.names.all().await?.tags.into_iter().map(|(repository, ..)| repository).collect();
+            self.0.metadata.inventory().await?.tags.into_iter().map(|(repository, ..)| repository).collect();
         names.sort();
         names.dedup();
-        let (page, link) = page(names, parts, "/v2/_catalog");
+        let (page, link) = paginate(names, parts, "/v2/_catalog");
         Ok(json(&json!({"repositories": page}), link))
     }
 }
 
 /// A part of a sorted list, as `n` and `last` ask, and where the next one is.
-fn page(mut names: Vec<String>, parts: &Parts, path: &str) -> (Vec<String>, Option<String>) {
+fn paginate(mut names: Vec<String>, parts: &Parts, path: &str) -> (Vec<String>, Option<String>) {
     let query = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
     let (mut count, mut last) = (PAGE_MAX, String::new());
     for (key, value) in query {
@@ -177,7 +188,7 @@ mod tests {
         let names = || ["a", "b", "c"].map(str::to_owned).to_vec();
         let ask = |query: &str| {
             let (parts, ()) = Request::get(format!("/x?{query}")).body(()).unwrap().into_parts();
-            page(names(), &parts, "/x")
+            paginate(names(), &parts, "/x")
         };
         assert_eq!(ask(""), (names(), None));
         let (first, link) = ask("n=2");

@@ -3,19 +3,22 @@
 use coracle_images::{Digest, Reference};
 use http::Method;
 
-use crate::answer::Refusal;
+use crate::answer::RegistryError;
 
 /// What a repository is called, checked by the grammar of image names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Repository(String);
 
 impl Repository {
-    pub(crate) fn parse(name: &str) -> Result<Self, Refusal> {
+    pub(crate) fn parse(name: &str) -> Result<Self, RegistryError> {
         // Any registry's name will do: what matters is the rest.
         let parsed: Result<Reference, _> = format!("coracle.local/{name}").parse();
         match parsed {
             Ok(reference) if reference.path() == name => Ok(Self(name.to_owned())),
-            _ => Err(Refusal::bad_request("NAME_INVALID", format!("{name:?} is no name of a repository"))),
+            _ => Err(RegistryError::bad_request(
+                "NAME_INVALID",
+                format!("{name:?} is no name of a repository"),
+            )),
         }
     }
 
@@ -54,14 +57,14 @@ pub(crate) enum Route {
 
 impl Route {
     /// `path` is what follows `/v2`.
-    pub(crate) fn parse(path: &str) -> Result<Self, Refusal> {
+    pub(crate) fn parse(path: &str) -> Result<Self, RegistryError> {
         let path = path.trim_start_matches('/');
         match path {
             "" => return Ok(Self::Version),
             "_catalog" => return Ok(Self::Catalog),
             _ => {}
         }
-        let nowhere = || Refusal::not_found("UNSUPPORTED", format_args!("/v2/{path}"));
+        let not_found = || RegistryError::not_found("UNSUPPORTED", format_args!("/v2/{path}"));
         let parts: Vec<&str> = path.split('/').collect();
         // From the end: a repository may be called like any of these words.
         let (name, rest) = match parts.as_slice() {
@@ -70,11 +73,12 @@ impl Route {
             [name @ .., "blobs", "uploads", id] => (name, Rest::Upload(id)),
             [name @ .., "blobs", digest] => (name, Rest::Blob(digest)),
             [name @ .., "manifests", reference] => (name, Rest::Manifest(reference)),
-            _ => return Err(nowhere()),
+            _ => return Err(not_found()),
         };
         let repository = Repository::parse(&name.join("/"))?;
         let digest = |text: &str| {
-            text.parse::<Digest>().map_err(|error| Refusal::bad_request("DIGEST_INVALID", error.to_string()))
+            text.parse::<Digest>()
+                .map_err(|error| RegistryError::bad_request("DIGEST_INVALID", error.to_string()))
         };
         Ok(match rest {
             Rest::Tags => Self::Tags(repository),
@@ -82,14 +86,14 @@ impl Route {
             Rest::Upload(id) if id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit()) => {
                 Self::Upload(repository, id.to_owned())
             }
-            Rest::Upload(_) => return Err(Refusal::not_found("BLOB_UPLOAD_UNKNOWN", "this upload")),
+            Rest::Upload(_) => return Err(RegistryError::not_found("BLOB_UPLOAD_UNKNOWN", "this upload")),
             Rest::Blob(text) => Self::Blob(repository, digest(text)?),
             Rest::Manifest(text) if text.contains(':') => {
                 Self::Manifest(repository, ManifestReference::Digest(digest(text)?))
             }
             Rest::Manifest(tag) => {
                 if format!("x:{tag}").parse::<Reference>().is_err() {
-                    return Err(Refusal::bad_request("TAG_INVALID", format!("{tag:?} is no tag")));
+                    return Err(RegistryError::bad_request("TAG_INVALID", format!("{tag:?} is no tag")));
                 }
                 Self::Manifest(repository, ManifestReference::Tag(tag.to_owned()))
             }
@@ -97,7 +101,7 @@ impl Route {
     }
 
     /// What roles must allow, and for which repository; nothing for the version.
-    pub(crate) fn needs(&self, method: &Method) -> Option<(&'static str, Option<&Repository>)> {
+    pub(crate) fn required_access(&self, method: &Method) -> Option<(&'static str, Option<&Repository>)> {
         let verb = match *method {
             Method::GET | Method::HEAD => "get",
             Method::DELETE => "delete",

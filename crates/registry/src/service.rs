@@ -11,21 +11,21 @@ use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 
-use crate::answer::{Answer, Refusal, empty};
+use crate::answer::{HandlerResult, RegistryError, empty};
 use crate::blobs::Blobs;
 use crate::garbage;
-use crate::names::Names;
+use crate::names::MetadataStore;
 use crate::route::{Repository, Route};
 
 /// Where the API is served.
 const PREFIX: &str = "/v2";
 /// The least time between two looks for garbage.
-const TIDY_PAUSE: Duration = Duration::from_secs(600);
+const GC_INTERVAL_MIN: Duration = Duration::from_secs(600);
 
 /// Who asks, and what they may: told by whoever authenticated them.
 pub trait Access: Send + Sync {
     /// Whether the user may `verb` the repository `name` of `namespace`; without a name, all of them.
-    fn may<'a>(
+    fn authorize<'a>(
         &'a self,
         verb: &'static str,
         namespace: Option<&'a str>,
@@ -62,12 +62,12 @@ pub struct Config {
 pub struct Service(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
-    pub(crate) names: Names,
+    pub(crate) metadata: MetadataStore,
     pub(crate) blobs: Blobs,
     pub(crate) peers: Arc<dyn Peers>,
     /// So that a blob is fetched from another master once.
-    pub(crate) fetching: tokio::sync::Mutex<()>,
-    tidied: Mutex<Option<Instant>>,
+    pub(crate) fetch_lock: tokio::sync::Mutex<()>,
+    last_gc: Mutex<Option<Instant>>,
 }
 
 impl std::fmt::Debug for Service {
@@ -82,11 +82,11 @@ impl Service {
     pub fn new(config: Config) -> Self {
         let Config { dir, durable, quota_bytes, kv, peers } = config;
         Self(Arc::new(Inner {
-            names: Names(kv),
+            metadata: MetadataStore(kv),
             blobs: Blobs::new(dir, durable, quota_bytes),
             peers,
-            fetching: tokio::sync::Mutex::default(),
-            tidied: Mutex::default(),
+            fetch_lock: tokio::sync::Mutex::default(),
+            last_gc: Mutex::default(),
         }))
     }
 
@@ -98,106 +98,106 @@ impl Service {
 
     /// The answer to somebody whose credentials prove nothing.
     #[must_use]
-    pub fn refuse() -> Response<Body> {
-        finished(Err(Refusal::unauthorized()))
+    pub fn unauthorized() -> Response<Body> {
+        finish_response(Err(RegistryError::unauthorized()))
     }
 
     /// Answers a request whose path [`Service::serves`].
-    pub async fn answer(&self, access: &dyn Access, request: Request<Body>) -> Response<Body> {
-        finished(self.route(access, request).await)
+    pub async fn handle(&self, access: &dyn Access, request: Request<Body>) -> Response<Body> {
+        finish_response(self.route(access, request).await)
     }
 
-    async fn route(&self, access: &dyn Access, request: Request<Body>) -> Answer {
+    async fn route(&self, access: &dyn Access, request: Request<Body>) -> HandlerResult {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path();
         let route = Route::parse(path.strip_prefix(PREFIX).unwrap_or(path))?;
-        let Some((verb, repository)) = route.needs(&parts.method) else {
+        let Some((verb, repository)) = route.required_access(&parts.method) else {
             // What tools ask first, to see whether they are to log in.
             if access.is_anonymous() {
-                return Err(Refusal::unauthorized());
+                return Err(RegistryError::unauthorized());
             }
             return Ok(empty(StatusCode::OK, &[("content-length", "0".to_owned())]));
         };
-        check(access, verb, repository).await?;
+        check_access(access, verb, repository).await?;
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         match route {
             Route::Catalog if is_read => self.catalog(&parts).await,
-            Route::Tags(repository) if is_read => self.tags(&repository, &parts).await,
-            Route::Manifest(repository, wanted) => match parts.method {
-                Method::GET | Method::HEAD => self.manifest(&repository, &wanted, &parts).await,
-                Method::PUT => self.put_manifest(&repository, &wanted, &parts, body).await,
-                Method::DELETE => self.delete_manifest(&repository, &wanted).await,
+            Route::Tags(repository) if is_read => self.list_tags(&repository, &parts).await,
+            Route::Manifest(repository, reference) => match parts.method {
+                Method::GET | Method::HEAD => self.get_manifest(&repository, &reference, &parts).await,
+                Method::PUT => self.put_manifest(&repository, &reference, &parts, body).await,
+                Method::DELETE => self.delete_manifest(&repository, &reference).await,
                 _ => Err(unsupported()),
             },
             Route::Blob(repository, digest) => match parts.method {
-                Method::GET | Method::HEAD => self.blob(&repository, &digest, &parts).await,
+                Method::GET | Method::HEAD => self.get_blob(&repository, &digest, &parts).await,
                 Method::DELETE => self.delete_blob(&repository, &digest).await,
                 _ => Err(unsupported()),
             },
             Route::Uploads(repository) if parts.method == Method::POST => {
                 self.begin_upload(access, &repository, &parts, body).await
             }
-            Route::Upload(repository, id) => self.upload(&repository, &id, &parts, body).await,
+            Route::Upload(repository, id) => self.handle_upload(&repository, &id, &parts, body).await,
             _ => Err(unsupported()),
         }
     }
 
     /// Looks for garbage in a while, unless somebody has just done so.
-    pub(crate) fn tidy_soon(&self) {
-        let mut tidied = self.0.tidied.lock();
-        if tidied.is_some_and(|at| at.elapsed() < TIDY_PAUSE) {
+    pub(crate) fn trigger_gc(&self) {
+        let mut last_gc = self.0.last_gc.lock();
+        if last_gc.is_some_and(|at| at.elapsed() < GC_INTERVAL_MIN) {
             return;
         }
-        *tidied = Some(Instant::now());
+        *last_gc = Some(Instant::now());
         let service = self.clone();
         tokio::spawn(async move {
-            if let Err(refusal) = service.remove_unreferenced(garbage::UNTAGGED_S).await {
-                tracing::warn!(why = refusal.message, "the registry's garbage is not collected");
+            if let Err(error) = service.remove_unreferenced(garbage::UNTAGGED_S).await {
+                tracing::warn!(why = error.message, "the registry's garbage is not collected");
             }
         });
     }
 
     /// Removes what nobody can ask for any more.
-    pub(crate) async fn remove_unreferenced(&self, untagged_s: i64) -> Result<(), Refusal> {
-        let all = self.0.names.all().await?;
-        let gone = garbage::find(&all, untagged_s, now_s());
-        if !gone.is_empty() {
-            tracing::info!(count = gone.len(), "names of unused images are removed");
-            self.0.names.delete_keys(gone).await?;
+    pub(crate) async fn remove_unreferenced(&self, untagged_s: i64) -> Result<(), RegistryError> {
+        let all = self.0.metadata.inventory().await?;
+        let garbage_keys = garbage::find(&all, untagged_s, now_s());
+        if !garbage_keys.is_empty() {
+            tracing::info!(count = garbage_keys.len(), "names of unused images are removed");
+            self.0.metadata.delete_keys(garbage_keys).await?;
         }
-        let linked = self.0.names.all().await?;
+        let linked = self.0.metadata.inventory().await?;
         let needed: std::collections::HashSet<_> =
             linked.links.iter().map(|(_, digest, _)| *digest).collect();
         let inner = self.0.clone();
         let sweeping =
             tokio::task::spawn_blocking(move || inner.blobs.sweep(|digest| needed.contains(digest)));
-        sweeping.await.map_err(|error| Refusal::broken("remove blobs")(error.into()))
+        sweeping.await.map_err(|error| RegistryError::internal("remove blobs")(error.into()))
     }
 }
 
 /// Lets a user pass; one who is nobody is told how to be somebody.
-pub(crate) async fn check(
+pub(crate) async fn check_access(
     access: &dyn Access,
     verb: &'static str,
     repository: Option<&Repository>,
-) -> Result<(), Refusal> {
+) -> Result<(), RegistryError> {
     let (namespace, name) = match repository.map(Repository::parts) {
         Some((namespace, name)) => (namespace, Some(name)),
         None => (None, None),
     };
-    match access.may(verb, namespace, name).await {
+    match access.authorize(verb, namespace, name).await {
         Ok(()) => Ok(()),
-        Err(_) if access.is_anonymous() => Err(Refusal::unauthorized()),
-        Err(why) => Err(Refusal::new(StatusCode::FORBIDDEN, "DENIED", why)),
+        Err(_) if access.is_anonymous() => Err(RegistryError::unauthorized()),
+        Err(reason) => Err(RegistryError::new(StatusCode::FORBIDDEN, "DENIED", reason)),
     }
 }
 
-fn unsupported() -> Refusal {
-    Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "this cannot be done here")
+fn unsupported() -> RegistryError {
+    RegistryError::new(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "this cannot be done here")
 }
 
-fn finished(answer: Answer) -> Response<Body> {
-    let mut response = answer.unwrap_or_else(Refusal::into_response);
+fn finish_response(result: HandlerResult) -> Response<Body> {
+    let mut response = result.unwrap_or_else(RegistryError::into_response);
     let version = HeaderValue::from_static("registry/2.0");
     response.headers_mut().insert("docker-distribution-api-version", version);
     response

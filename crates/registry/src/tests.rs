@@ -25,7 +25,7 @@ impl Peers for Alone {
 struct User;
 
 impl Access for User {
-    fn may<'a>(
+    fn authorize<'a>(
         &'a self,
         _: &'static str,
         namespace: Option<&'a str>,
@@ -69,7 +69,7 @@ impl Registry {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        let answer = self.service.answer(&User, request.body(body.into()).unwrap()).await;
+        let answer = self.service.handle(&User, request.body(body.into()).unwrap()).await;
         let (parts, body) = answer.into_parts();
         let body = body.collect().await.unwrap().to_bytes().to_vec();
         (parts.status.as_u16(), Response::from_parts(parts, ()), body)

@@ -6,11 +6,11 @@ use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::request::Parts;
 use http::{Method, StatusCode};
 
-use crate::answer::{Answer, Refusal, created, empty};
+use crate::answer::{HandlerResult, RegistryError, created, empty};
 use crate::garbage;
 use crate::names::Link;
 use crate::route::Repository;
-use crate::service::{Access, Service, check, now_s};
+use crate::service::{Access, Service, check_access, now_s};
 
 /// A parameter of the query.
 fn parameter(parts: &Parts, name: &str) -> Option<String> {
@@ -18,21 +18,21 @@ fn parameter(parts: &Parts, name: &str) -> Option<String> {
     query.into_iter().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
-fn digest(text: &str) -> Result<Digest, Refusal> {
+fn digest(text: &str) -> Result<Digest, RegistryError> {
     text.parse().map_err(|error: coracle_images::InvalidDigest| {
-        Refusal::bad_request("DIGEST_INVALID", error.to_string())
+        RegistryError::bad_request("DIGEST_INVALID", error.to_string())
     })
 }
 
 /// That there is more to come, and from where on.
-fn goes_on(code: StatusCode, repository: &Repository, id: &str, length: u64) -> http::Response<Body> {
+fn upload_status(status: StatusCode, repository: &Repository, id: &str, length: u64) -> http::Response<Body> {
     let headers = [
         ("location", format!("/v2/{}/blobs/uploads/{id}", repository.as_str())),
         ("docker-upload-uuid", id.to_owned()),
         ("range", format!("0-{}", length.saturating_sub(1))),
         ("content-length", "0".to_owned()),
     ];
-    empty(code, &headers)
+    empty(status, &headers)
 }
 
 impl Service {
@@ -42,87 +42,93 @@ impl Service {
         repository: &Repository,
         parts: &Parts,
         body: Body,
-    ) -> Answer {
+    ) -> HandlerResult {
         if let (Some(mount), Some(from)) = (parameter(parts, "mount"), parameter(parts, "from")) {
             let (mount, from) = (digest(&mount)?, Repository::parse(&from)?);
             // Whoever may not read it there is answered as if it were not there.
-            if check(access, "get", Some(&from)).await.is_ok()
-                && let Some(link) = self.0.names.linked(&from, &mount).await?
+            if check_access(access, "get", Some(&from)).await.is_ok()
+                && let Some(link) = self.0.metadata.get_link(&from, &mount).await?
             {
-                return self.linked(repository, &mount, link.size).await;
+                return self.link_blob(repository, &mount, link.size).await;
             }
         }
-        self.make_room(parts).await?;
+        self.ensure_quota(parts).await?;
         let id = format!("{:032x}", rand::random::<u128>());
-        let path = self.0.blobs.begin(&id)?;
+        let path = self.0.blobs.create_upload(&id)?;
         match parameter(parts, "digest") {
-            None => Ok(goes_on(StatusCode::ACCEPTED, repository, &id, 0)),
-            Some(wanted) => {
-                let wanted = digest(&wanted)?;
+            None => Ok(upload_status(StatusCode::ACCEPTED, repository, &id, 0)),
+            Some(expected) => {
+                let expected = digest(&expected)?;
                 self.0.blobs.append(&path, body).await?;
-                let size = self.0.blobs.finish(path, wanted).await?;
-                self.linked(repository, &wanted, size).await
+                let size = self.0.blobs.commit_upload(path, expected).await?;
+                self.link_blob(repository, &expected, size).await
             }
         }
     }
 
     /// Looks for garbage when what is about to come would not fit.
-    async fn make_room(&self, parts: &Parts) -> Result<(), Refusal> {
+    async fn ensure_quota(&self, parts: &Parts) -> Result<(), RegistryError> {
         let length = parts.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
         let length = length.unwrap_or(0);
-        if !self.0.blobs.has_room(length) {
+        if !self.0.blobs.fits_quota(length) {
             self.remove_unreferenced(garbage::UNTAGGED_SHORT_S).await?;
-            if !self.0.blobs.has_room(length) {
-                return Err(self.0.blobs.full());
+            if !self.0.blobs.fits_quota(length) {
+                return Err(self.0.blobs.quota_exceeded());
             }
         }
         Ok(())
     }
 
     /// Everything that can be done with an upload that has begun.
-    pub(crate) async fn upload(
+    pub(crate) async fn handle_upload(
         &self,
         repository: &Repository,
         id: &str,
         parts: &Parts,
         body: Body,
-    ) -> Answer {
-        let (path, length) = self.0.blobs.upload(id)?;
+    ) -> HandlerResult {
+        let (path, length) = self.0.blobs.stat_upload(id)?;
         match parts.method {
-            Method::GET => return Ok(goes_on(StatusCode::NO_CONTENT, repository, id, length)),
+            Method::GET => return Ok(upload_status(StatusCode::NO_CONTENT, repository, id, length)),
             Method::DELETE => {
-                self.0.blobs.abandon(&path)?;
+                self.0.blobs.cancel_upload(&path)?;
                 return Ok(empty(StatusCode::NO_CONTENT, &[]));
             }
             Method::PATCH | Method::PUT => {}
             _ => {
-                return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "send PATCH or PUT"));
+                return Err(RegistryError::new(
+                    StatusCode::METHOD_NOT_ALLOWED,
+                    "UNSUPPORTED",
+                    "send PATCH or PUT",
+                ));
             }
         }
         let range = parts.headers.get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
         let start =
             range.and_then(|range| range.trim_start_matches("bytes ").split('-').next()?.parse().ok());
         if start.is_some_and(|start: u64| start != length) {
-            let what = format!("the upload has {length} bytes, and goes on there");
-            let mut refusal = Refusal::new(StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID", what);
-            refusal.headers = goes_on(StatusCode::OK, repository, id, length).headers().clone();
-            return Err(refusal);
+            let message = format!("the upload has {length} bytes, and goes on there");
+            let mut error =
+                RegistryError::new(StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID", message);
+            error.headers = upload_status(StatusCode::OK, repository, id, length).headers().clone();
+            return Err(error);
         }
-        self.make_room(parts).await?;
+        self.ensure_quota(parts).await?;
         let length = self.0.blobs.append(&path, body).await?;
         if parts.method == Method::PATCH {
-            return Ok(goes_on(StatusCode::ACCEPTED, repository, id, length));
+            return Ok(upload_status(StatusCode::ACCEPTED, repository, id, length));
         }
-        let wanted = parameter(parts, "digest");
-        let wanted = wanted.ok_or_else(|| Refusal::bad_request("DIGEST_INVALID", "the digest is missing"))?;
-        let wanted = digest(&wanted)?;
-        let size = self.0.blobs.finish(path, wanted).await?;
-        self.linked(repository, &wanted, size).await
+        let expected = parameter(parts, "digest");
+        let expected =
+            expected.ok_or_else(|| RegistryError::bad_request("DIGEST_INVALID", "the digest is missing"))?;
+        let expected = digest(&expected)?;
+        let size = self.0.blobs.commit_upload(path, expected).await?;
+        self.link_blob(repository, &expected, size).await
     }
 
-    async fn linked(&self, repository: &Repository, digest: &Digest, size: u64) -> Answer {
-        self.0.names.link(repository, digest, Link { size, at: now_s() }).await?;
-        self.tidy_soon();
+    async fn link_blob(&self, repository: &Repository, digest: &Digest, size: u64) -> HandlerResult {
+        self.0.metadata.put_link(repository, digest, Link { size, at: now_s() }).await?;
+        self.trigger_gc();
         Ok(created(format!("/v2/{}/blobs/{digest}", repository.as_str()), digest))
     }
 }

@@ -66,7 +66,7 @@ async fn main() {
         let alone = [&with_epochs, &without].map(|engine| Module::new(engine, &module).unwrap());
         let mut times = [const { Vec::new() }; 3];
         for _ in 0..ROUNDS {
-            times[0].push(ms(contained(&mut node, &pod, &image).await));
+            times[0].push(ms(time_container(&mut node, &pod, &image).await));
             times[1].push(ms(plain(&alone[0])));
             times[2].push(ms(plain(&alone[1])));
         }
@@ -77,7 +77,7 @@ async fn main() {
 }
 
 /// How long a container runs.
-async fn contained(node: &mut Node, pod: &str, image: &str) -> Duration {
+async fn time_container(node: &mut Node, pod: &str, image: &str) -> Duration {
     let container_id = node.run(pod, image).await;
     loop {
         let request = ContainerStatusRequest { container_id: container_id.clone(), verbose: false };

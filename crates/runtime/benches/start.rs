@@ -18,15 +18,15 @@ use node::{Node, cpu, memory_kib, ms};
 async fn main() {
     let count = std::env::var("CORACLE_BENCH_CONTAINERS").map_or(500, |count| count.parse().unwrap());
     println!("memory before                     {:>9} KiB", memory_kib());
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut node = Node::start().await;
-    println!("ready                             {:>9.1} ms", ms(begun.elapsed()));
+    println!("ready                             {:>9.1} ms", ms(started_at.elapsed()));
     println!("memory ready                      {:>9} KiB", memory_kib());
     for sample in ["hello", "cli"] {
         let pod = node.sandbox(&format!("first-{sample}")).await;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         node.run(&pod, sample).await;
-        println!("first {sample:<10} compile and start  {:>8.1} ms", ms(begun.elapsed()));
+        println!("first {sample:<10} compile and start  {:>8.1} ms", ms(started_at.elapsed()));
     }
     println!("memory with both compiled         {:>9} KiB", memory_kib());
     idle("idle, one hello").await;
@@ -41,14 +41,14 @@ async fn main() {
 async fn starts(node: &mut Node, sample: &str, count: usize) {
     let before = memory_kib();
     let mut times = Vec::new();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for number in 0..count {
         let pod = node.sandbox(&format!("{sample}-{number}")).await;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         node.run(&pod, sample).await;
-        times.push(begun.elapsed());
+        times.push(started_at.elapsed());
     }
-    let total = begun.elapsed();
+    let total = started_at.elapsed();
     times.sort();
     println!("{sample:<9} create to running p50    {:>9.2} ms", ms(times[count / 2]));
     println!("{sample:<9} create to running p99    {:>9.2} ms", ms(times[count * 99 / 100]));

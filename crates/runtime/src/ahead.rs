@@ -18,12 +18,12 @@ pub enum CompileError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// One of its modules does not compile.
-    #[error("{path}: {why}")]
+    #[error("{path}: {reason}")]
     Module {
         /// Where it is in the image; empty for an image that is a module.
         path: String,
         /// What is wrong with it.
-        why: String,
+        reason: String,
     },
 }
 
@@ -36,8 +36,9 @@ pub async fn compile(images: &Store, name: &str) -> Result<(), CompileError> {
     let found = images.resolve(name).ok_or_else(|| CompileError::NoImage(name.to_owned()))?;
     let host = Host::shared()?;
     for module in images.image(&found)?.modules {
-        let compiled = host.compiled(images, &module.digest).await;
-        let failed = |error: ProgramError| CompileError::Module { path: module.path, why: error.to_string() };
+        let compiled = host.load_or_compile(images, &module.digest).await;
+        let failed =
+            |error: ProgramError| CompileError::Module { path: module.path, reason: error.to_string() };
         compiled.map_err(failed)?;
     }
     Ok(())

@@ -13,9 +13,9 @@ const FUNCTION_MAX: u64 = 8 << 20;
 /// The most that all expensive functions of a module may cost.
 const MODULE_MAX: u64 = 4 * FUNCTION_MAX;
 /// Functions that cost less are not added up: a large program has tens of thousands.
-const DEAR: u64 = 1 << 20;
+const EXPENSIVE: u64 = 1 << 20;
 /// What a branch costs by itself, in values.
-const BRANCH: u64 = 64;
+const BRANCH_COST: u64 = 64;
 
 /// A module that nobody wants to wait for.
 #[derive(Debug, thiserror::Error)]
@@ -39,11 +39,11 @@ pub(crate) enum CostError {
 pub(crate) fn check(wasm: &[u8]) -> Result<usize, CostError> {
     // Values that functions of a type take and give; the types of functions, imported ones first.
     let (mut types, mut functions): (Vec<u64>, Vec<u32>) = Default::default();
-    let (mut at, mut sum, mut code_bytes) = (0, 0_u64, 0);
+    let (mut index, mut sum, mut code_bytes) = (0, 0_u64, 0);
     for payload in Parser::new(0).parse_all(wasm) {
         match payload? {
             Payload::Version { encoding: Encoding::Module, .. } => {
-                (types, functions, at) = Default::default();
+                (types, functions, index) = Default::default();
             }
             Payload::TypeSection(section) => {
                 for group in section {
@@ -58,14 +58,14 @@ pub(crate) fn check(wasm: &[u8]) -> Result<usize, CostError> {
             }
             Payload::CodeSectionEntry(body) => {
                 code_bytes += body.range().len();
-                let of = |ty: u32| types.get(ty as usize).copied().unwrap_or_default();
-                let own = functions.get(at).copied().map_or(0, of);
-                let (cost, locals) = cost(&body, own, of)?;
+                let arity = |ty: u32| types.get(ty as usize).copied().unwrap_or_default();
+                let own_arity = functions.get(index).copied().map_or(0, arity);
+                let (cost, locals) = cost(&body, own_arity, arity)?;
                 if cost > FUNCTION_MAX {
-                    return Err(CostError::Function(u32::try_from(at).unwrap_or(u32::MAX), locals));
+                    return Err(CostError::Function(u32::try_from(index).unwrap_or(u32::MAX), locals));
                 }
-                sum += if cost > DEAR { cost } else { 0 };
-                at += 1;
+                sum += if cost > EXPENSIVE { cost } else { 0 };
+                index += 1;
             }
             _ => {}
         }
@@ -77,13 +77,17 @@ pub(crate) fn check(wasm: &[u8]) -> Result<usize, CostError> {
 }
 
 /// What a function costs, and how many local variables it has. `of` tells how many values go with a type.
-fn cost(body: &FunctionBody<'_>, own: u64, of: impl Fn(u32) -> u64) -> Result<(u64, u64), BinaryReaderError> {
-    let mut locals = own;
+fn cost(
+    body: &FunctionBody<'_>,
+    own_arity: u64,
+    arity: impl Fn(u32) -> u64,
+) -> Result<(u64, u64), BinaryReaderError> {
+    let mut locals = own_arity;
     for local in body.get_locals_reader()? {
         locals += u64::from(local?.0);
     }
     // A branch takes two bytes at least: most functions need no closer look.
-    if body.range().len() as u64 / 2 * (locals + BRANCH) < DEAR {
+    if body.range().len() as u64 / 2 * (locals + BRANCH_COST) < EXPENSIVE {
         return Ok((0, locals));
     }
     let mut cost = 0_u64;
@@ -91,7 +95,7 @@ fn cost(body: &FunctionBody<'_>, own: u64, of: impl Fn(u32) -> u64) -> Result<(u
         let across = match operator? {
             Operator::Block { blockty } | Operator::Loop { blockty } | Operator::If { blockty } => {
                 if let BlockType::FuncType(ty) = blockty {
-                    of(ty)
+                    arity(ty)
                 } else {
                     0
                 }
@@ -99,7 +103,7 @@ fn cost(body: &FunctionBody<'_>, own: u64, of: impl Fn(u32) -> u64) -> Result<(u
             Operator::BrIf { .. } | Operator::BrTable { .. } => 0,
             _ => continue,
         };
-        cost = cost.saturating_add(locals + BRANCH + across);
+        cost = cost.saturating_add(locals + BRANCH_COST + across);
     }
     Ok((cost, locals))
 }

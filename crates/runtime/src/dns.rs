@@ -20,12 +20,12 @@ pub(crate) fn resolver(dns: &DnsConfig) -> Resolver {
 
 /// The mount of the file. Nobody changes it: names are looked up beside it. There is none where the
 /// configuration says nothing or the container mounts another.
-pub(crate) fn mount(dns: &DnsConfig, others: &[MountPoint]) -> Option<MountPoint> {
+pub(crate) fn resolv_conf_mount(dns: &DnsConfig, others: &[MountPoint]) -> Option<MountPoint> {
     let content = content(dns);
-    let is_wanted = !content.is_empty() && others.iter().all(|mount| mount.at != PATH);
-    is_wanted.then(|| MountPoint {
-        at: PATH.to_owned(),
-        what: MountSource::Text(content),
+    let is_needed = !content.is_empty() && others.iter().all(|mount| mount.target != PATH);
+    is_needed.then(|| MountPoint {
+        target: PATH.to_owned(),
+        source: MountSource::Text(content),
         writable: false,
         group: None,
     })
@@ -58,12 +58,12 @@ mod tests {
             options: vec!["ndots:5".to_owned(), "edns0".to_owned(), "ndots:2".to_owned()],
         };
         assert_eq!(resolver(&dns), Resolver { searches: dns.searches.clone(), ndots: 2 });
-        let mounted = mount(&dns, &[]).unwrap();
-        let MountSource::Text(text) = &mounted.what else { panic!("a text") };
+        let mounted = resolv_conf_mount(&dns, &[]).unwrap();
+        let MountSource::Text(text) = &mounted.source else { panic!("a text") };
         let expected = "search ns.svc.cluster.local example.org\nnameserver 10.0.0.10\nnameserver 1.1.1.1\n\
                         options ndots:5 edns0 ndots:2\n";
         assert_eq!(text, expected);
-        assert!(mount(&dns, &[mounted]).is_none());
-        assert!(mount(&DnsConfig::default(), &[]).is_none());
+        assert!(resolv_conf_mount(&dns, &[mounted]).is_none());
+        assert!(resolv_conf_mount(&DnsConfig::default(), &[]).is_none());
     }
 }

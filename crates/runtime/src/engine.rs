@@ -39,7 +39,7 @@ const TABLE_RESIDENT_BYTES: usize = 32 << 10;
 const CORE_INSTANCES_PER_SLOT: u32 = 4;
 const TABLES_PER_SLOT: u32 = 3;
 /// Memories, and tables, of one module. Few have more than one.
-const PARTS_PER_MODULE: u32 = 16;
+const MEMORIES_OR_TABLES_MAX: u32 = 16;
 /// Largest table, in elements; a module that wants more is refused.
 pub(crate) const TABLE_ELEMENTS_MAX: usize = 100_000;
 /// Bytes of wasm stack. Deeper recursion traps.
@@ -84,7 +84,7 @@ pub(crate) fn target(engine: &Engine) -> Target {
 
 /// What the code of an engine for that processor matches.
 pub(crate) fn target_of(engine: &Engine, processor: String) -> Target {
-    let mut bytes = Bytes(FORMAT.as_bytes().to_vec());
+    let mut bytes = RecordingHasher(FORMAT.as_bytes().to_vec());
     engine.precompile_compatibility_hash().hash(&mut bytes);
     Target { processor, engine: Digest::of(&bytes.0) }
 }
@@ -135,7 +135,7 @@ pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Vec<u8>>
 }
 
 /// For a process that compiles and runs nothing: code is the same whatever the number of slots.
-pub(crate) fn to_compile() -> Config {
+pub(crate) fn compile_config() -> Config {
     config(None)
 }
 
@@ -143,9 +143,9 @@ pub(crate) fn to_compile() -> Config {
 ///
 /// # Errors
 /// When there is no compiler for it, or it has a feature that is not known here.
-pub(crate) fn to_compile_for(processor: &str) -> wasmtime::Result<Config> {
+pub(crate) fn cross_compile_config(processor: &str) -> wasmtime::Result<Config> {
     let mut parts = processor.split('.');
-    let mut config = to_compile();
+    let mut config = compile_config();
     let architecture = parts.next().unwrap_or_default();
     config.target(&format!("{architecture}-unknown-linux-gnu"))?;
     for feature in parts {
@@ -193,8 +193,8 @@ fn pool(slots: u32) -> PoolingAllocationConfig {
         .total_core_instances(slots.saturating_mul(CORE_INSTANCES_PER_SLOT))
         .total_memories(slots)
         .total_tables(slots.saturating_mul(TABLES_PER_SLOT))
-        .max_memories_per_module(PARTS_PER_MODULE)
-        .max_tables_per_module(PARTS_PER_MODULE)
+        .max_memories_per_module(MEMORIES_OR_TABLES_MAX)
+        .max_tables_per_module(MEMORIES_OR_TABLES_MAX)
         .total_stacks(slots)
         .total_gc_heaps(slots.min(1_000))
         .table_elements(TABLE_ELEMENTS_MAX)
@@ -207,9 +207,9 @@ fn pool(slots: u32) -> PoolingAllocationConfig {
 }
 
 /// Collects what is hashed, for a digest that is the same in every run.
-struct Bytes(Vec<u8>);
+struct RecordingHasher(Vec<u8>);
 
-impl Hasher for Bytes {
+impl Hasher for RecordingHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn the_identity_is_the_same_for_every_engine_of_this_build() {
-        let first = Engine::new(&to_compile()).unwrap();
+        let first = Engine::new(&compile_config()).unwrap();
         let second = Engine::new(&config(Some(2 * SLOTS_MIN))).unwrap();
         assert_eq!(target(&first), target(&second));
         assert!(target(&first).processor.starts_with(std::env::consts::ARCH));

@@ -16,12 +16,12 @@ use tokio_util::task::AbortOnDropHandle;
 use wasmtime_wasi::async_trait;
 
 use crate::exit::{Exit, KILLED};
-use crate::files::Root;
-use crate::process::{PROCESSES_MAX, Processes, Signals};
-use crate::program::{Program, ProgramError, Source};
+use crate::files::ContainerFs;
+use crate::process::{PROCESSES_MAX, ProcessTable, Signals};
+use crate::program::{Program, ProgramError, ProgramSource};
 use crate::spawn::{Container, Environment, SpawnError};
 use crate::stdio::{PIPE_BYTES, Pipe, Sink, Stdin, Stdio};
-use crate::workload::{Call, Workload};
+use crate::workload::{Invocation, Workload};
 
 /// Bytes of output that are kept of a program that is run to its end, as CRI says; the rest is
 /// dropped. Some room is left for the message around it.
@@ -51,7 +51,7 @@ pub(crate) enum ExecError {
 /// What is to be executed in a container.
 pub(crate) struct Command {
     program: Arc<Program>,
-    words: Vec<String>,
+    args: Vec<String>,
 }
 
 /// A program that somebody executes. It ends when this is dropped, and so does what it has started.
@@ -82,7 +82,7 @@ pub(crate) struct Output {
 
 impl ExecProcess {
     /// Waits for the end.
-    pub(crate) async fn exit(&mut self) -> Exit {
+    pub(crate) async fn wait(&mut self) -> Exit {
         (&mut self.guest).await.unwrap_or_else(|_| Exit::signalled(KILLED))
     }
 }
@@ -92,8 +92,8 @@ impl Workload {
     ///
     /// # Errors
     /// When they name no program of the image, or one that cannot be executed.
-    pub(crate) async fn find(&self, words: Vec<String>) -> Result<Command, ExecError> {
-        let name = words.first().ok_or(ExecError::NoCommand)?;
+    pub(crate) async fn resolve_command(&self, args: Vec<String>) -> Result<Command, ExecError> {
+        let name = args.first().ok_or(ExecError::NoCommand)?;
         let spec = self.spec();
         let path = spec.env.iter().rfind(|(name, _)| name == "PATH");
         let path = path.map_or(PATH_DEFAULT, |(_, path)| path.as_str());
@@ -101,10 +101,10 @@ impl Workload {
         if self.files().is_masked(&module.path) {
             return Err(ExecError::Masked(name.clone()));
         }
-        let program = self.host().program(self.images(), Source::new(module.digest, name)).await;
+        let program = self.host().program(self.images(), ProgramSource::new(module.digest, name)).await;
         let program = program.map_err(|source| ExecError::Unusable { command: name.clone(), source })?;
         match program.command {
-            Some(_) => Ok(Command { program, words }),
+            Some(_) => Ok(Command { program, args }),
             None => Err(ExecError::NoProgram(name.clone())),
         }
     }
@@ -114,7 +114,7 @@ impl Workload {
     ///
     /// # Errors
     /// [`ExecError::TooMany`].
-    pub(crate) fn start(
+    pub(crate) fn spawn_process(
         self: &Arc<Self>,
         command: Command,
         environment: Environment,
@@ -123,15 +123,16 @@ impl Workload {
         parent: u32,
         streams: impl Send + 'static,
     ) -> Result<(u32, JoinHandle<Exit>), ExecError> {
-        let Command { program, words } = command;
+        let Command { program, args } = command;
         let account = Arc::clone(&self.process().account);
-        let entered = self.processes().enter(parent, words, signals, account).ok_or(ExecError::TooMany)?;
-        let (id, workload) = (entered.process.id, Arc::clone(self));
-        let task = self.host().guests().spawn(async move {
+        let registered =
+            self.processes().register(parent, args, signals, account).ok_or(ExecError::TooMany)?;
+        let (id, workload) = (registered.process.id, Arc::clone(self));
+        let task = self.host().guest_runtime().spawn(async move {
             let _streams = streams;
             let Environment { variables, working_dir } = &environment;
-            let process = &entered.process;
-            let call = Call {
+            let process = &registered.process;
+            let call = Invocation {
                 program: &program,
                 args: &process.args,
                 variables,
@@ -175,8 +176,8 @@ impl Workload {
         let spec = self.spec();
         let environment = Environment { variables: spec.env.clone(), working_dir: spec.working_dir.clone() };
         let signals = Signals::default();
-        let streams = Streams { stdin: stdin.clone(), written: [stdout.clone(), stderr.clone()] };
-        let (_, task) = self.start(command, environment, stdio, signals.clone(), 0, streams)?;
+        let streams = StreamsGuard { stdin: stdin.clone(), outputs: [stdout.clone(), stderr.clone()] };
+        let (_, task) = self.spawn_process(command, environment, stdio, signals.clone(), 0, streams)?;
         Ok(ExecProcess { stdin, stdout, stderr, signals, guest: AbortOnDropHandle::new(task) })
     }
 
@@ -184,21 +185,23 @@ impl Workload {
     ///
     /// # Errors
     /// [`ExecError`].
-    pub(crate) async fn output(
+    pub(crate) async fn exec_sync(
         self: &Arc<Self>,
         command: Command,
-        limit: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Output, ExecError> {
         let mut process = self.execute(command, false, false)?;
-        let room = Semaphore::new(OUTPUT_BYTES_MAX);
+        let budget = Semaphore::new(OUTPUT_BYTES_MAX);
         let (stdout, stderr) = (process.stdout.clone(), process.stderr.clone());
         let all = async {
             let (stdout, stderr, exit) =
-                tokio::join!(collect(&stdout, &room), collect(&stderr, &room), process.exit());
+                tokio::join!(collect(&stdout, &budget), collect(&stderr, &budget), process.wait());
             Output { stdout, stderr, code: exit.code }
         };
-        match limit {
-            Some(limit) => tokio::time::timeout(limit, all).await.map_err(|_| ExecError::TimedOut(limit)),
+        match timeout {
+            Some(timeout) => {
+                tokio::time::timeout(timeout, all).await.map_err(|_| ExecError::TimedOut(timeout))
+            }
             None => Ok(all.await),
         }
     }
@@ -219,11 +222,11 @@ impl From<ExecError> for SpawnError {
 
 #[async_trait]
 impl Container for Workload {
-    fn files(&self) -> &Root {
+    fn files(&self) -> &ContainerFs {
         self.files()
     }
 
-    fn processes(&self) -> &Processes {
+    fn processes(&self) -> &ProcessTable {
         self.processes()
     }
 
@@ -235,16 +238,16 @@ impl Container for Workload {
         signals: Signals,
         parent: u32,
     ) -> Result<(u32, JoinHandle<Exit>), SpawnError> {
-        let command = self.find(args).await?;
-        Ok(self.start(command, environment, stdio, signals, parent, ())?)
+        let command = self.resolve_command(args).await?;
+        Ok(self.spawn_process(command, environment, stdio, signals, parent, ())?)
     }
 }
 
 /// Everything that a program writes, as far as there is room.
-async fn collect(pipe: &Pipe, room: &Semaphore) -> Vec<u8> {
+async fn collect(pipe: &Pipe, budget: &Semaphore) -> Vec<u8> {
     let mut all = Vec::new();
     while let Some(bytes) = pipe.recv(PIPE_BYTES).await {
-        if let Some(permit) = u32::try_from(bytes.len()).ok().and_then(|n| room.try_acquire_many(n).ok()) {
+        if let Some(permit) = u32::try_from(bytes.len()).ok().and_then(|n| budget.try_acquire_many(n).ok()) {
             permit.forget();
             all.extend_from_slice(&bytes);
         }
@@ -253,14 +256,14 @@ async fn collect(pipe: &Pipe, room: &Semaphore) -> Vec<u8> {
 }
 
 /// Ends a client's streams with the program that it executes, whoever else writes to them.
-struct Streams {
+struct StreamsGuard {
     stdin: Option<Pipe>,
-    written: [Pipe; 2],
+    outputs: [Pipe; 2],
 }
 
-impl Drop for Streams {
+impl Drop for StreamsGuard {
     fn drop(&mut self) {
         self.stdin.iter().for_each(Pipe::close);
-        self.written.iter().for_each(Pipe::finish);
+        self.outputs.iter().for_each(Pipe::finish);
     }
 }

@@ -64,7 +64,7 @@ impl Exit {
     }
 
     /// From what a command's call returned.
-    pub(crate) fn of_command(result: wasmtime::Result<Result<(), ()>>) -> Self {
+    pub(crate) fn from_result(result: wasmtime::Result<Result<(), ()>>) -> Self {
         match result {
             Ok(Ok(())) => Self::with_code(0),
             Ok(Err(())) => Self::with_code(1),
@@ -107,10 +107,10 @@ mod tests {
             (Err(Trap::StackOverflow.into()), 139, "Error"),
             (Err(wasmtime::Error::msg("no slot")), 128, "StartError"),
         ] {
-            let exit = Exit::of_command(result);
+            let exit = Exit::from_result(result);
             assert_eq!((exit.code, exit.reason.as_str()), (code, reason));
         }
-        let trapped = Exit::of_command(Err(Trap::StackOverflow.into()));
+        let trapped = Exit::from_result(Err(Trap::StackOverflow.into()));
         assert_eq!(trapped.message, "wasm trap: call stack exhausted");
     }
 

@@ -15,20 +15,20 @@ use crate::account::Account;
 use crate::exit::Exit;
 use crate::guest::{Capabilities, Guest};
 use crate::host::{Host, HostError};
-use crate::http::Trust;
-use crate::process::{MAIN, Process, Signals};
-use crate::program::{Program, Source};
+use crate::http::TrustStore;
+use crate::process::{MAIN_PID, Process, Signals};
+use crate::program::{Program, ProgramSource};
 
 /// Most bytes that a function may return; writing more is an error to it.
 const RESULT_BYTES_MAX: usize = 4 << 20;
 /// Bytes of its complaints that are kept.
-const COMPLAINT_BYTES_MAX: usize = 4 << 10;
+const STDERR_BYTES_MAX: usize = 4 << 10;
 
 /// What one call may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// From its start to its end.
-    pub time: Duration,
+    pub timeout: Duration,
     /// Of memory, in bytes.
     pub memory_bytes: u64,
 }
@@ -40,12 +40,12 @@ pub enum FunctionError {
     #[error("there is no image {0}")]
     NoImage(String),
     /// The image cannot be run as a function.
-    #[error("image {image}: {why}")]
+    #[error("image {image}: {reason}")]
     Program {
         /// The image.
         image: String,
         /// What is wrong with it.
-        why: String,
+        reason: String,
     },
     /// It was stopped.
     #[error("it did not end within {0:?}")]
@@ -90,21 +90,22 @@ impl Functions {
     /// [`FunctionError`].
     pub async fn call(&self, image: &str, input: Bytes, limits: Limits) -> Result<Bytes, FunctionError> {
         let found = self.images.resolve(image).ok_or_else(|| FunctionError::NoImage(image.to_owned()))?;
-        let unusable = |why: String| FunctionError::Program { image: image.to_owned(), why };
+        let unusable = |reason: String| FunctionError::Program { image: image.to_owned(), reason };
         let program = self
             .host
-            .program(&self.images, Source::new(found.id, ""))
+            .program(&self.images, ProgramSource::new(found.id, ""))
             .await
             .map_err(|e| unusable(e.to_string()))?;
         if program.command.is_none() {
             return Err(unusable("it is no command".to_owned()));
         }
         let work = run(self.host.clone(), program, self.net.clone(), input, limits);
-        let running =
-            AbortOnDropHandle::new(self.host.guests().spawn(tokio::time::timeout(limits.time, work)));
+        let running = AbortOnDropHandle::new(
+            self.host.guest_runtime().spawn(tokio::time::timeout(limits.timeout, work)),
+        );
         match running.await {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(FunctionError::TimedOut(limits.time)),
+            Ok(Err(_)) => Err(FunctionError::TimedOut(limits.timeout)),
             Err(error) => Err(unusable(error.to_string())),
         }
     }
@@ -117,32 +118,31 @@ async fn run(
     input: Bytes,
     limits: Limits,
 ) -> Result<Bytes, FunctionError> {
-    let (output, complaints) =
-        (MemoryOutputPipe::new(RESULT_BYTES_MAX), MemoryOutputPipe::new(COMPLAINT_BYTES_MAX));
+    let (output, stderr) = (MemoryOutputPipe::new(RESULT_BYTES_MAX), MemoryOutputPipe::new(STDERR_BYTES_MAX));
     let mut wasi = WasiCtxBuilder::new();
-    wasi.stdin(MemoryInputPipe::new(input)).stdout(output.clone()).stderr(complaints.clone());
+    wasi.stdin(MemoryInputPipe::new(input)).stdout(output.clone()).stderr(stderr.clone());
     let account = Arc::new(Account::new(limits.memory_bytes, Arc::default()));
-    let process = Process::new(MAIN, 0, Vec::new(), Signals::default(), Arc::clone(&account));
-    let reach = Capabilities {
+    let process = Process::new(MAIN_PID, 0, Vec::new(), Signals::default(), Arc::clone(&account));
+    let capabilities = Capabilities {
         files: None,
         net,
-        trust: Trust::new(None, &[]),
+        trust: TrustStore::new(None, &[]),
         config: Arc::default(),
         process: Arc::clone(&process),
         spawner: None,
     };
-    let mut store = Guest::store(host.engine(), wasi.build(), reach);
+    let mut store = Guest::new_store(host.engine(), wasi.build(), capabilities);
     let Some(command) = &program.command else { return Ok(Bytes::new()) };
     let called = command.run(&mut store, Vec::new());
-    let exit = Exit::of_command(account.cpu().run(host.processors(), &process.cpu, called).await);
+    let exit = Exit::from_result(account.cpu().run(host.scheduler(), &process.cpu, called).await);
     if exit.code == 0 {
         return Ok(output.contents());
     }
-    let said = String::from_utf8_lossy(&complaints.contents()).trim().to_owned();
-    let message = match (store.data().memory().denied(), said.is_empty()) {
+    let stderr_text = String::from_utf8_lossy(&stderr.contents()).trim().to_owned();
+    let message = match (store.data().memory().denied(), stderr_text.is_empty()) {
         (true, _) => format!("it needs more than {} bytes of memory", limits.memory_bytes),
         (false, true) => exit.message,
-        (false, false) => said,
+        (false, false) => stderr_text,
     };
     Err(FunctionError::Failed { code: exit.code, message })
 }
@@ -151,7 +151,7 @@ async fn run(
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits { time: Duration::from_secs(20), memory_bytes: 64 << 20 };
+    const LIMITS: Limits = Limits { timeout: Duration::from_secs(20), memory_bytes: 64 << 20 };
 
     fn functions() -> Functions {
         let images = coracle_images::Store::open(None).unwrap();
@@ -176,7 +176,7 @@ mod tests {
             let (functions, image) = (functions.clone(), format!("coracle.local/samples/{name}"));
             async move { functions.call(&image, Bytes::new(), limits).await.unwrap_err() }
         };
-        let short = Limits { time: Duration::from_millis(50), ..LIMITS };
+        let short = Limits { timeout: Duration::from_millis(50), ..LIMITS };
         assert!(matches!(call("spin", short).await, FunctionError::TimedOut(_)));
         let small = Limits { memory_bytes: 8 << 20, ..LIMITS };
         assert!(call("memhog", small).await.to_string().contains("memory"));

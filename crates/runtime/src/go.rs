@@ -15,21 +15,21 @@ use memchr::memmem;
 use wasmparser::{Data, DataKind, ElementItems, Operator, Parser, Payload, TypeRef};
 
 /// The goroutine that `Notify` starts, and what `Stop` calls to wait for that one.
-const WAITING: [&str; 2] = ["os/signal.loop", "os/signal.signalWaitUntilIdle"];
+const SIGNAL_WAITERS: [&str; 2] = ["os/signal.loop", "os/signal.signalWaitUntilIdle"];
 /// Every program has this function, and it does nothing: its code shows how one of Go returns.
-const EMPTY: &str = "runtime.publicationBarrier";
+const NOOP_FUNCTION: &str = "runtime.publicationBarrier";
 /// How the table begins: its version, the size of an instruction and that of a pointer.
 const TABLE_MAGIC: [u8; 8] = [0xf1, 0xff, 0xff, 0xff, 0, 0, 1, 8];
 /// Where its header has the number of functions, and the offsets of their names and of their entries.
-const COUNT_AT: usize = 8;
-const NAMES_AT: usize = 32;
-const ENTRIES_AT: usize = 64;
+const COUNT_OFFSET: usize = 8;
+const NAMES_OFFSET: usize = 32;
+const ENTRIES_OFFSET: usize = 64;
 const NOP: u8 = 0x01;
 
 /// The module with those functions emptied, if it has any. All else keeps its place.
 pub(crate) fn without_signal_loop(wasm: &[u8]) -> Cow<'_, [u8]> {
-    let module = memmem::find(wasm, WAITING[0].as_bytes()).and_then(|_| GoModule::read(wasm));
-    module.and_then(|module| module.emptied(wasm)).map_or(Cow::Borrowed(wasm), Cow::Owned)
+    let module = memmem::find(wasm, SIGNAL_WAITERS[0].as_bytes()).and_then(|_| GoModule::read(wasm));
+    module.and_then(|module| module.patch(wasm)).map_or(Cow::Borrowed(wasm), Cow::Owned)
 }
 
 /// What is needed of a module that Go has linked.
@@ -57,7 +57,7 @@ impl GoModule {
                 Payload::DataSection(segments) => {
                     for segment in segments {
                         // The linker leaves out runs of zeros, but the table lies among the first data.
-                        module.fill(&segment.ok()?, 2 * wasm.len());
+                        module.load_segment(&segment.ok()?, 2 * wasm.len());
                     }
                 }
                 _ => {}
@@ -71,7 +71,7 @@ impl GoModule {
     }
 
     /// Copies a segment to its place, unless that lies beyond `bytes_max`.
-    fn fill(&mut self, segment: &Data<'_>, bytes_max: usize) {
+    fn load_segment(&mut self, segment: &Data<'_>, bytes_max: usize) {
         let DataKind::Active { offset_expr, .. } = &segment.kind else { return };
         let Ok(Operator::I32Const { value }) = offset_expr.get_operators_reader().read() else { return };
         let Ok(start) = usize::try_from(value) else { return };
@@ -82,41 +82,41 @@ impl GoModule {
         }
     }
 
-    fn emptied(&self, wasm: &[u8]) -> Option<Vec<u8>> {
+    fn patch(&self, wasm: &[u8]) -> Option<Vec<u8>> {
         // A program may carry another one as data.
-        let mut tables = memmem::find_iter(&self.memory, &TABLE_MAGIC).map(|at| &self.memory[at..]);
-        let table = tables.find(|table| number(table, COUNT_AT) == Some(self.bodies.len()))?;
+        let mut tables = memmem::find_iter(&self.memory, &TABLE_MAGIC).map(|offset| &self.memory[offset..]);
+        let table = tables.find(|table| read_u32(table, COUNT_OFFSET) == Some(self.bodies.len()))?;
         let body = |name| {
             let mut bodies = self.bodies.iter().enumerate();
             bodies
                 .find(|(index, _)| is_named(table, *index, name) == Some(true))
                 .map(|(_, body)| body.clone())
         };
-        let (end, empty) = wasm.get(body(EMPTY)?)?.split_last()?;
-        let mut emptied = None;
-        for waiting in WAITING.into_iter().filter_map(body) {
+        let (end, empty) = wasm.get(body(NOOP_FUNCTION)?)?.split_last()?;
+        let mut patched = None;
+        for waiting in SIGNAL_WAITERS.into_iter().filter_map(body) {
             let (last, code) =
-                emptied.get_or_insert_with(|| wasm.to_vec()).get_mut(waiting)?.split_last_mut()?;
+                patched.get_or_insert_with(|| wasm.to_vec()).get_mut(waiting)?.split_last_mut()?;
             code.fill(NOP);
             code.get_mut(..empty.len())?.copy_from_slice(empty);
             *last = *end;
         }
-        emptied
+        patched
     }
 }
 
 /// Whether a function has this name; `None` where the table is damaged. Each entry is
 /// two numbers, of which the second leads to a record whose second number leads to the name.
 fn is_named(table: &[u8], function: usize, name: &str) -> Option<bool> {
-    let entries = table.get(number(table, ENTRIES_AT)?..)?;
-    let record = entries.get(number(entries, 8 * function + 4)?..)?;
-    let text = table.get(number(table, NAMES_AT)?..)?.get(number(record, 4)?..)?;
+    let entries = table.get(read_u32(table, ENTRIES_OFFSET)?..)?;
+    let record = entries.get(read_u32(entries, 8 * function + 4)?..)?;
+    let text = table.get(read_u32(table, NAMES_OFFSET)?..)?.get(read_u32(record, 4)?..)?;
     Some(text.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(&[0])))
 }
 
 /// 32 bits, the least first. Of the header's numbers, which have 64, that is all that can be set.
-fn number(bytes: &[u8], at: usize) -> Option<usize> {
-    usize::try_from(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?)).ok()
+fn read_u32(bytes: &[u8], offset: usize) -> Option<usize> {
+    usize::try_from(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?)).ok()
 }
 
 #[cfg(test)]
@@ -134,11 +134,11 @@ mod tests {
     #[test]
     fn two_functions_change_and_nothing_else() {
         let wasm = guest();
-        let (emptied, bodies) = (without_signal_loop(&wasm), GoModule::read(&wasm).unwrap().bodies);
+        let (patched, bodies) = (without_signal_loop(&wasm), GoModule::read(&wasm).unwrap().bodies);
         let changed: Vec<_> =
-            bodies.into_iter().filter(|it| wasm[it.clone()] != emptied[it.clone()]).collect();
+            bodies.into_iter().filter(|it| wasm[it.clone()] != patched[it.clone()]).collect();
         assert_eq!(changed.len(), 2);
-        let mut restored = emptied.to_vec();
+        let mut restored = patched.to_vec();
         changed.into_iter().for_each(|it| restored[it.clone()].copy_from_slice(&wasm[it]));
         assert!(restored == wasm);
     }
@@ -148,10 +148,10 @@ mod tests {
         let wasm = guest();
         let mut module = GoModule::read(&wasm).unwrap();
         let table = memmem::find(&module.memory, &TABLE_MAGIC).unwrap();
-        for at in [0, COUNT_AT, NAMES_AT, ENTRIES_AT].map(|field| table + field + 3) {
-            module.memory[at] ^= 0x7f;
-            assert!(module.emptied(&wasm).is_none());
-            module.memory[at] ^= 0x7f;
+        for offset in [0, COUNT_OFFSET, NAMES_OFFSET, ENTRIES_OFFSET].map(|field| table + field + 3) {
+            module.memory[offset] ^= 0x7f;
+            assert!(module.patch(&wasm).is_none());
+            module.memory[offset] ^= 0x7f;
         }
         assert!(matches!(without_signal_loop(&wasm[..wasm.len() / 2]), Cow::Borrowed(_)));
     }

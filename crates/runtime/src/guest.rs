@@ -14,15 +14,15 @@ use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_config::{WasiConfig, WasiConfigVariables};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
-use crate::files::{self, Files, Root};
-use crate::http::{self, OutgoingHttp, Trust};
+use crate::files::{self, ContainerFs, Files};
+use crate::http::{self, OutgoingHttp, TrustStore};
 use crate::keyvalue::{self, KeyValues};
 use crate::lifecycle::{self, Lifecycle};
-use crate::permissions::{self, Access};
+use crate::permissions::{self, PermissionsView};
 use crate::preview1;
-use crate::process::{Process, Share};
+use crate::process::{MemoryLimiter, Process};
 use crate::sockets::{self, Sockets};
-use crate::spawn::{self, Spawner, Spawning};
+use crate::spawn::{self, ProcessView, Spawner};
 
 /// Handles (files, sockets, streams, pollables …) that a guest may hold at a time. The
 /// next one traps, as running out of table space does.
@@ -36,8 +36,8 @@ pub(crate) struct Guest {
     http: WasiHttpCtx,
     outgoing: OutgoingHttp,
     table: ResourceTable,
-    reach: Capabilities,
-    memory: Share,
+    capabilities: Capabilities,
+    memory: MemoryLimiter,
     /// What a module has open; a component has handles.
     preview1: preview1::State,
     /// Whether what it was called for has ended as it should.
@@ -55,10 +55,10 @@ impl Drop for Guest {
 /// What a guest can reach beyond its own memory.
 pub(crate) struct Capabilities {
     /// None for functions.
-    pub(crate) files: Option<Root>,
+    pub(crate) files: Option<ContainerFs>,
     pub(crate) net: PodNet,
     /// Whom its HTTPS requests believe.
-    pub(crate) trust: Arc<Trust>,
+    pub(crate) trust: Arc<TrustStore>,
     /// What `wasi:config` tells it: its environment.
     pub(crate) config: Arc<WasiConfigVariables>,
     /// What it runs as.
@@ -69,7 +69,7 @@ pub(crate) struct Capabilities {
 
 impl Guest {
     /// A store for one instance, whose calls yield at every tick of the epoch.
-    pub(crate) fn store(engine: &Engine, wasi: WasiCtx, reach: Capabilities) -> Store<Self> {
+    pub(crate) fn new_store(engine: &Engine, wasi: WasiCtx, capabilities: Capabilities) -> Store<Self> {
         let mut table = ResourceTable::new();
         table.set_max_capacity(HANDLES_MAX);
         let mut http = WasiHttpCtx::new();
@@ -77,10 +77,10 @@ impl Guest {
         let guest = Self {
             wasi,
             http,
-            outgoing: OutgoingHttp::new(reach.net.clone(), Arc::clone(&reach.trust)),
+            outgoing: OutgoingHttp::new(capabilities.net.clone(), Arc::clone(&capabilities.trust)),
             table,
-            memory: Share::new(Arc::clone(&reach.process)),
-            reach,
+            memory: MemoryLimiter::new(Arc::clone(&capabilities.process)),
+            capabilities,
             preview1: preview1::State::default(),
             has_finished: false,
         };
@@ -103,36 +103,36 @@ impl Guest {
     }
 
     /// Its share of the container's memory.
-    pub(crate) fn memory(&self) -> &Share {
+    pub(crate) fn memory(&self) -> &MemoryLimiter {
         &self.memory
     }
 
     fn lifecycle(&mut self) -> Lifecycle<'_> {
-        Lifecycle { signals: &self.reach.process.signals, table: &mut self.table }
+        Lifecycle { signals: &self.capabilities.process.signals, table: &mut self.table }
     }
 
-    fn spawning(&mut self) -> Spawning<'_> {
-        Spawning { spawner: self.reach.spawner.as_ref(), table: &mut self.table }
+    fn processes(&mut self) -> ProcessView<'_> {
+        ProcessView { spawner: self.capabilities.spawner.as_ref(), table: &mut self.table }
     }
 
     fn config(&mut self) -> WasiConfig<'_> {
-        WasiConfig::from(&*self.reach.config)
+        WasiConfig::from(&*self.capabilities.config)
     }
 
     fn key_values(&mut self) -> KeyValues<'_> {
-        KeyValues { root: self.reach.files.as_ref(), table: &mut self.table }
+        KeyValues { root: self.capabilities.files.as_ref(), table: &mut self.table }
     }
 
-    fn access(&mut self) -> Access<'_> {
-        Access { root: self.reach.files.as_ref() }
+    fn permissions(&mut self) -> PermissionsView<'_> {
+        PermissionsView { root: self.capabilities.files.as_ref() }
     }
 
     fn sockets(&mut self) -> Sockets<'_> {
-        Sockets { net: &self.reach.net, table: &mut self.table }
+        Sockets { net: &self.capabilities.net, table: &mut self.table }
     }
 
     fn files(&mut self) -> Files<'_> {
-        Files { root: self.reach.files.as_ref(), cli: self.wasi.cli(), table: &mut self.table }
+        Files { root: self.capabilities.files.as_ref(), cli: self.wasi.cli(), table: &mut self.table }
     }
 }
 
@@ -160,15 +160,15 @@ impl preview1::View for Guest {
     }
 
     fn net(&self) -> &PodNet {
-        &self.reach.net
+        &self.capabilities.net
     }
 
-    fn root(&self) -> Option<&Root> {
-        self.reach.files.as_ref()
+    fn root(&self) -> Option<&ContainerFs> {
+        self.capabilities.files.as_ref()
     }
 
     fn spawner(&self) -> Option<&Spawner> {
-        self.reach.spawner.as_ref()
+        self.capabilities.spawner.as_ref()
     }
 }
 
@@ -190,11 +190,11 @@ impl Linkers {
     pub(crate) fn new(engine: &Engine) -> wasmtime::Result<Self> {
         let mut modules = wasmtime::Linker::new(engine);
         preview1::add_to_linker(&mut modules)?;
-        Ok(Self { components: components(engine)?, modules })
+        Ok(Self { components: component_linker(engine)?, modules })
     }
 }
 
-fn components(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
+fn component_linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
     let mut linker = Linker::new(engine);
     wasmtime_wasi::p2::add_to_linker_proxy_interfaces_async(&mut linker)?;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker)?;
@@ -202,8 +202,8 @@ fn components(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
     files::add_to_linker(&mut linker, Guest::files)?;
     sockets::add_to_linker(&mut linker, Guest::sockets)?;
     lifecycle::add_to_linker(&mut linker, Guest::lifecycle)?;
-    permissions::add_to_linker(&mut linker, Guest::access)?;
-    spawn::add_to_linker(&mut linker, Guest::spawning)?;
+    permissions::add_to_linker(&mut linker, Guest::permissions)?;
+    spawn::add_to_linker(&mut linker, Guest::processes)?;
     wasmtime_wasi_config::add_to_linker(&mut linker, Guest::config)?;
     keyvalue::add_to_linker(&mut linker, Guest::key_values)?;
     Ok(linker)

@@ -12,6 +12,6 @@ pub(crate) fn retag<From: 'static, To: 'static>(handle: &Resource<From>) -> Reso
 }
 
 /// Hands an entry to the guest under the bindings' type, or takes it back.
-pub(crate) fn give<From: 'static, To: 'static>(handle: &Resource<From>) -> Resource<To> {
+pub(crate) fn retag_owned<From: 'static, To: 'static>(handle: &Resource<From>) -> Resource<To> {
     Resource::new_own(handle.rep())
 }

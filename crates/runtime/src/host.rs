@@ -17,9 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 use wasmtime::Engine;
 
 use crate::cost::CostError;
-use crate::cpu::Processors;
+use crate::cpu::CpuScheduler;
 use crate::guest::Linkers;
-use crate::program::{Code, Origin, Program, ProgramError, Source};
+use crate::program::{Code, Origin, Program, ProgramError, ProgramSource};
 use crate::remote::{self, RemoteCompiler};
 use crate::{compiler, cost, engine};
 
@@ -27,7 +27,7 @@ use crate::{compiler, cost, engine};
 const COMPILING_MAX: usize = 2;
 /// Bytes of the largest module that does not wait for larger ones. Children compile one module of either kind at a
 /// time: with more, none would be done sooner.
-const MIDDLING_MODULE_BYTES: usize = 32 << 20;
+const MEDIUM_MODULE_BYTES: usize = 32 << 20;
 /// Most bytes of code that are compiled in this process, which takes a second or two.
 const SMALL_CODE_BYTES: usize = 1 << 20;
 /// Threads for guests' blocking file operations; more operations wait.
@@ -53,12 +53,12 @@ pub enum HostError {
 pub(crate) struct Host {
     linkers: Linkers,
     target: Target,
-    processors: Processors,
-    guests: Option<Runtime>,
-    compiling: Semaphore,
+    scheduler: CpuScheduler,
+    guest_runtime: Option<Runtime>,
+    compile_permits: Semaphore,
     /// Turns of children: for middling modules, and for large ones.
-    children: [Semaphore; 2],
-    programs: Mutex<HashMap<Source, Entry>>,
+    child_permits: [Semaphore; 2],
+    programs: Mutex<HashMap<ProgramSource, Entry>>,
 }
 
 type CompilationFuture = BoxFuture<'static, Result<Arc<Program>, Arc<ProgramError>>>;
@@ -110,7 +110,7 @@ impl Host {
         let engine = engine::new().map_err(|error| HostError::Engine(format!("{error:#}")))?;
         let linkers = Linkers::new(&engine).map_err(|error| HostError::Engine(format!("{error:#}")))?;
         let threads = thread::available_parallelism().map_or(1, usize::from);
-        let guests = Builder::new_multi_thread()
+        let guest_runtime = Builder::new_multi_thread()
             .worker_threads(threads)
             .thread_name("guest")
             .max_blocking_threads(BLOCKING_THREADS_MAX)
@@ -119,11 +119,11 @@ impl Host {
             .build()?;
         Ok(Self {
             target: engine::target(&engine),
-            processors: Processors::new(&engine, threads)?,
+            scheduler: CpuScheduler::new(&engine, threads)?,
             linkers,
-            guests: Some(guests),
-            compiling: Semaphore::new(COMPILING_MAX),
-            children: [Semaphore::new(1), Semaphore::new(1)],
+            guest_runtime: Some(guest_runtime),
+            compile_permits: Semaphore::new(COMPILING_MAX),
+            child_permits: [Semaphore::new(1), Semaphore::new(1)],
             programs: Mutex::default(),
         })
     }
@@ -132,20 +132,20 @@ impl Host {
         self.linkers.components.engine()
     }
 
-    pub(crate) fn processors(&self) -> &Processors {
-        &self.processors
+    pub(crate) fn scheduler(&self) -> &CpuScheduler {
+        &self.scheduler
     }
 
     /// The threads for guests, apart from those of the control plane.
-    pub(crate) fn guests(&self) -> &Handle {
-        match &self.guests {
+    pub(crate) fn guest_runtime(&self) -> &Handle {
+        match &self.guest_runtime {
             Some(runtime) => runtime.handle(),
             None => unreachable!("taken only when dropped"),
         }
     }
 
     /// Whether a program is made already.
-    pub(crate) fn has_program(&self, source: &Source) -> bool {
+    pub(crate) fn has_program(&self, source: &ProgramSource) -> bool {
         matches!(self.programs.lock().get(source), Some(Entry::Compiled(_)))
     }
 
@@ -153,7 +153,7 @@ impl Host {
     pub(crate) fn program(
         self: &Arc<Self>,
         images: &coracle_images::Store,
-        source: Source,
+        source: ProgramSource,
     ) -> SharedCompilation {
         let mut programs = self.programs.lock();
         match programs.get(&source) {
@@ -169,17 +169,18 @@ impl Host {
             programs.retain(|_, entry| entry.is_used());
         }
         let (host, images, key) = (Arc::clone(self), images.clone(), source.clone());
-        let task = AbortOnDropHandle::new(self.guests().spawn(async move {
-            let made = host.make(&images, &source).await.map(Arc::new);
+        let task = AbortOnDropHandle::new(self.guest_runtime().spawn(async move {
+            let loaded = host.load_program(&images, &source).await.map(Arc::new);
             let mut programs = host.programs.lock();
-            match &made {
+            match &loaded {
                 Ok(program) => drop(programs.insert(source, Entry::Compiled(Arc::clone(program)))),
                 // Whoever asks next tries again.
                 Err(_) => drop(programs.remove(&source)),
             }
-            made.map_err(Arc::new)
+            loaded.map_err(Arc::new)
         }));
-        let compilation = async move { task.await.unwrap_or_else(|error| Err(Arc::new(failed(&error)))) };
+        let compilation =
+            async move { task.await.unwrap_or_else(|error| Err(Arc::new(compile_error(&error)))) };
         let compilation = compilation.boxed().shared();
         if let Some(weak) = compilation.downgrade() {
             programs.insert(key, Entry::Compiling(weak));
@@ -187,14 +188,14 @@ impl Host {
         compilation
     }
 
-    async fn make(
+    async fn load_program(
         self: &Arc<Self>,
         images: &coracle_images::Store,
-        source: &Source,
+        source: &ProgramSource,
     ) -> Result<Program, ProgramError> {
-        let (began, module) = (std::time::Instant::now(), source.module);
-        let (code, is_cached) = self.compiled(images, &module).await?;
-        let origin = Origin { module, is_cached, took: began.elapsed(), info: Default::default() };
+        let (started_at, module) = (std::time::Instant::now(), source.module);
+        let (code, is_cached) = self.load_or_compile(images, &module).await?;
+        let origin = Origin { module, is_cached, load_time: started_at.elapsed(), info: Default::default() };
         Program::new(&self.linkers, code, source, origin)
     }
 
@@ -202,19 +203,19 @@ impl Host {
     ///
     /// # Errors
     /// When it is not valid, or takes too much.
-    pub(crate) async fn compiled(
+    pub(crate) async fn load_or_compile(
         self: &Arc<Self>,
         images: &coracle_images::Store,
         module: &Digest,
     ) -> Result<(Code, bool), ProgramError> {
         let (host, store, id) = (Arc::clone(self), images.clone(), *module);
-        let kept =
+        let cached =
             in_thread(move || Ok(Code::from_cached(host.engine(), store.code(), &id, &host.target))).await?;
-        if let Some(code) = kept {
+        if let Some(code) = cached {
             return Ok((code, true));
         }
         if let Some(compiler) = remote::compiler() {
-            match self.fetch(compiler, images, module).await {
+            match self.compile_remotely(compiler, images, module).await {
                 Ok(code) => return Ok((code, false)),
                 Err(error) => tracing::warn!(%module, %error, "no master has compiled this; compiling here"),
             }
@@ -222,7 +223,7 @@ impl Host {
         Ok((self.compile(images, module).await?, false))
     }
 
-    async fn fetch(
+    async fn compile_remotely(
         self: &Arc<Self>,
         compiler: &dyn RemoteCompiler,
         images: &coracle_images::Store,
@@ -230,10 +231,11 @@ impl Host {
     ) -> Result<Code, ProgramError> {
         let (host, images, module) = (Arc::clone(self), images.clone(), *module);
         let code = compiler
-            .compile(&images, module, &remote::name_of(&self.target))
+            .compile(&images, module, &remote::target_name(&self.target))
             .await
             .map_err(ProgramError::Compile)?;
-        in_thread(move || Code::keep(host.engine(), &code, images.code(), &module, &host.target)).await
+        in_thread(move || Code::load_and_cache(host.engine(), &code, images.code(), &module, &host.target))
+            .await
     }
 
     async fn compile(
@@ -251,20 +253,21 @@ impl Host {
         .await?;
         match cost {
             Err(CostError::Invalid(error)) => return Err(ProgramError::Invalid(error.to_string())),
-            Ok(code_bytes) if code_bytes <= SMALL_CODE_BYTES || !compiler::has_children() => {}
-            Err(error) if !compiler::has_children() => return Err(error.into()),
+            Ok(code_bytes) if code_bytes <= SMALL_CODE_BYTES || !compiler::is_available() => {}
+            Err(error) if !compiler::is_available() => return Err(error.into()),
             _ => {
-                let is_large = wasm.len() > MIDDLING_MODULE_BYTES;
-                let _turn = self.children[usize::from(is_large)].acquire().await;
+                let is_large = wasm.len() > MEDIUM_MODULE_BYTES;
+                let _permit = self.child_permits[usize::from(is_large)].acquire().await;
                 let code = compiler::compile(&wasm, None).await.map_err(ProgramError::Compile)?;
-                let keep = move || Code::keep(host.engine(), &code, images.code(), &module, &host.target);
+                let keep =
+                    move || Code::load_and_cache(host.engine(), &code, images.code(), &module, &host.target);
                 return in_thread(keep).await;
             }
         }
-        let _turn = self.compiling.acquire().await;
+        let _permit = self.compile_permits.acquire().await;
         in_thread(move || {
             let code = Code::compile(host.engine(), &wasm)?;
-            Code::keep(host.engine(), &code, images.code(), &module, &host.target)
+            Code::load_and_cache(host.engine(), &code, images.code(), &module, &host.target)
         })
         .await
     }
@@ -279,20 +282,20 @@ async fn in_thread<T: Send + 'static>(
         // Whoever asked may have gone; the code is in the cache all the same.
         let _ = sender.send(work());
     });
-    thread.map_err(|error| failed(&error))?;
-    receiver.await.map_err(|_| failed(&"the compiler panicked"))?
+    thread.map_err(|error| compile_error(&error))?;
+    receiver.await.map_err(|_| compile_error(&"the compiler panicked"))?
 }
 
-fn failed(why: &dyn fmt::Display) -> ProgramError {
-    ProgramError::Compile(why.to_string())
+fn compile_error(reason: &dyn fmt::Display) -> ProgramError {
+    ProgramError::Compile(reason.to_string())
 }
 
 impl Drop for Host {
     fn drop(&mut self) {
         // Its threads end by themselves; waiting for them here would block a caller that
         // may itself be asynchronous.
-        if let Some(guests) = self.guests.take() {
-            guests.shutdown_background();
+        if let Some(guest_runtime) = self.guest_runtime.take() {
+            guest_runtime.shutdown_background();
         }
     }
 }

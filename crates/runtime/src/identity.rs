@@ -4,7 +4,7 @@ use coracle_cri::NON_ROOT;
 use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_images::Image;
 
-use crate::files::{Credentials, read_of_image};
+use crate::files::{Credentials, read_image_file};
 use crate::spec::SpecError;
 
 /// Whoever is nobody in particular, as Linux has it.
@@ -24,21 +24,21 @@ impl Identity {
     pub(crate) fn new(config: &ContainerConfig, image: &Image) -> Result<Self, SpecError> {
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let number = |value: i64| u32::try_from(value).unwrap_or(NOBODY);
-        let image_owner = of_user(&image.run.user, image);
-        let named =
+        let image_owner = resolve_user(&image.run.user, image);
+        let username =
             security.map(|security| security.run_as_username.as_str()).filter(|name| !name.is_empty());
-        let (mut user, mut group) = named.map_or(image_owner, |name| of_user(name, image));
-        if let Some(given) = security.and_then(|security| security.run_as_user.as_ref()) {
-            (user, group) = (number(given.value), group_of(number(given.value), image));
+        let (mut user, mut group) = username.map_or(image_owner, |name| resolve_user(name, image));
+        if let Some(requested) = security.and_then(|security| security.run_as_user.as_ref()) {
+            (user, group) = (number(requested.value), primary_group(number(requested.value), image));
         }
         if user == 0 && config.annotations.contains_key(NON_ROOT) {
             (user, group) = (NOBODY, NOBODY);
         }
-        if let Some(given) = security.and_then(|security| security.run_as_group.as_ref()) {
-            if named.is_none() && security.is_some_and(|security| security.run_as_user.is_none()) {
+        if let Some(requested) = security.and_then(|security| security.run_as_group.as_ref()) {
+            if username.is_none() && security.is_some_and(|security| security.run_as_user.is_none()) {
                 return Err(SpecError::GroupWithoutUser);
             }
-            group = number(given.value);
+            group = number(requested.value);
         }
         let groups =
             security.map(|security| security.supplemental_groups.iter().map(|id| number(*id)).collect());
@@ -47,44 +47,44 @@ impl Identity {
 }
 
 /// The user and the group of `USER` in an image: numbers, or names that the image has in its files.
-fn of_user(text: &str, image: &Image) -> (u32, u32) {
+fn resolve_user(text: &str, image: &Image) -> (u32, u32) {
     let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
     if user.is_empty() {
         return (0, 0);
     }
     let (user, own_group) = match user.parse() {
-        Ok(number) => (number, group_of(number, image)),
+        Ok(number) => (number, primary_group(number, image)),
         Err(_) => {
-            let found = account(image, "/etc/passwd", |fields| fields.first() == Some(&user));
-            found.map_or((NOBODY, NOBODY), |fields| (field(&fields, 2), field(&fields, 3)))
+            let found = find_entry(image, "/etc/passwd", |fields| fields.first() == Some(&user));
+            found.map_or((NOBODY, NOBODY), |fields| (id_field(&fields, 2), id_field(&fields, 3)))
         }
     };
     let group = group.map(|group| {
         group.parse().unwrap_or_else(|_| {
-            let found = account(image, "/etc/group", |fields| fields.first() == Some(&group));
-            found.map_or(NOBODY, |fields| field(&fields, 2))
+            let found = find_entry(image, "/etc/group", |fields| fields.first() == Some(&group));
+            found.map_or(NOBODY, |fields| id_field(&fields, 2))
         })
     });
     (user, group.unwrap_or(own_group))
 }
 
 /// The group that the image's files give a user; root's where they say nothing.
-fn group_of(user: u32, image: &Image) -> u32 {
+fn primary_group(user: u32, image: &Image) -> u32 {
     let user = user.to_string();
-    let found = account(image, "/etc/passwd", |fields| fields.get(2) == Some(&user.as_str()));
-    found.map_or(0, |fields| field(&fields, 3))
+    let found = find_entry(image, "/etc/passwd", |fields| fields.get(2) == Some(&user.as_str()));
+    found.map_or(0, |fields| id_field(&fields, 3))
 }
 
-fn field(fields: &[String], at: usize) -> u32 {
-    fields.get(at).and_then(|text| text.parse().ok()).unwrap_or(NOBODY)
+fn id_field(fields: &[String], index: usize) -> u32 {
+    fields.get(index).and_then(|text| text.parse().ok()).unwrap_or(NOBODY)
 }
 
 /// The first line of `passwd` or `group` that is wanted.
-fn account(image: &Image, path: &str, is_wanted: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
-    let text = read_of_image(image.root.as_ref()?, path, ACCOUNTS_BYTES_MAX).ok()?;
+fn find_entry(image: &Image, path: &str, predicate: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
+    let text = read_image_file(image.root.as_ref()?, path, ACCOUNTS_BYTES_MAX).ok()?;
     let text = String::from_utf8_lossy(&text).into_owned();
     let mut lines = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    let line = lines.find(|fields| is_wanted(fields))?;
+    let line = lines.find(|fields| predicate(fields))?;
     Some(line.into_iter().map(str::to_owned).collect())
 }
 
@@ -103,8 +103,8 @@ mod tests {
             platform: Default::default(),
             root: None,
         };
-        let who = |user: &str, given: Option<i64>, non_root: bool| {
-            let run_as_user = given.map(|value| Int64Value { value });
+        let who = |user: &str, requested: Option<i64>, non_root: bool| {
+            let run_as_user = requested.map(|value| Int64Value { value });
             let security = LinuxContainerSecurityContext {
                 run_as_user,
                 supplemental_groups: vec![7],

@@ -4,12 +4,12 @@
 use coracle_cri::runtime::v1::{ContainerConfig, KeyValue};
 use coracle_images::{Image, PATH_DEFAULT};
 
-use crate::program::Source;
+use crate::program::ProgramSource;
 use crate::spec::SpecError;
 
 /// What a container of an image starts.
-pub(crate) struct Start {
-    pub(crate) source: Source,
+pub(crate) struct ResolvedConfig {
+    pub(crate) source: ProgramSource,
     /// The container's own, completed from the image.
     pub(crate) config: ContainerConfig,
 }
@@ -18,7 +18,10 @@ pub(crate) struct Start {
 ///
 /// # Errors
 /// When the command names none of several modules.
-pub(crate) fn start(image: &Image, mut config: ContainerConfig) -> Result<Start, SpecError> {
+pub(crate) fn resolve_config(
+    image: &Image,
+    mut config: ContainerConfig,
+) -> Result<ResolvedConfig, SpecError> {
     let run = &image.run;
     if config.working_dir.is_empty() {
         config.working_dir.clone_from(&run.working_dir);
@@ -35,19 +38,23 @@ pub(crate) fn start(image: &Image, mut config: ContainerConfig) -> Result<Start,
     let (path, working_dir) = (path.as_str(), config.working_dir.clone());
     if config.command.is_empty() && image.root.is_some() {
         // Without an entry point the first argument is the program, as long as it is one.
-        match config.args.first().and_then(|name| image.named(name.split('#').next()?, path, &working_dir)) {
+        match config
+            .args
+            .first()
+            .and_then(|name| image.find_module(name.split('#').next()?, path, &working_dir))
+        {
             Some(_) => config.command.push(config.args.remove(0)),
             None => config.command.extend(image.modules.first().map(|module| module.path.clone())),
         }
     }
     let name = config.command.first().map_or("", String::as_str);
     let module = image.program(name, path, &working_dir).map_err(SpecError::Program)?.digest;
-    Ok(Start { source: Source::new(module, name), config })
+    Ok(ResolvedConfig { source: ProgramSource::new(module, name), config })
 }
 
 /// The image's variables, as far as the container does not set them.
-fn add_environment(envs: &mut Vec<KeyValue>, of_image: &[String]) {
-    let missing: Vec<KeyValue> = of_image
+fn add_environment(envs: &mut Vec<KeyValue>, image_env: &[String]) {
+    let missing: Vec<KeyValue> = image_env
         .iter()
         .filter_map(|pair| pair.split_once('='))
         .filter(|(name, _)| !envs.iter().any(|given| given.key == *name))
@@ -80,10 +87,11 @@ mod tests {
         let line = |command: &[&str], args: &[&str]| {
             let own = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
             let config = ContainerConfig { command: own(command), args: own(args), ..Default::default() };
-            let start = start(&image, config);
+            let start = resolve_config(&image, config);
             start.map(|start| (start.source, [start.config.command, start.config.args].concat().join(" ")))
         };
-        let source = |name: &str| Source::new(Digest::of(name.split('#').next().unwrap().as_bytes()), name);
+        let source =
+            |name: &str| ProgramSource::new(Digest::of(name.split('#').next().unwrap().as_bytes()), name);
         let (a, b) = (source("/a.wasm"), source("/b.wasm"));
         assert_eq!(line(&[], &[]), Ok((a.clone(), "/a.wasm -e cmd".into())));
         assert_eq!(line(&[], &["x"]), Ok((a, "/a.wasm -e x".into())));
@@ -94,8 +102,8 @@ mod tests {
 
         let pair = |key: &str, value: &str| KeyValue { key: key.into(), value: value.into() };
         let config = ContainerConfig { envs: vec![pair("A", "mine")], ..Default::default() };
-        let config = start(&image, config).unwrap().config;
-        assert_eq!(start(&image, config.clone()).unwrap().config, config);
+        let config = resolve_config(&image, config).unwrap().config;
+        assert_eq!(resolve_config(&image, config.clone()).unwrap().config, config);
         assert_eq!(config.envs, [pair("B", "image"), pair("A", "mine")]);
         assert_eq!(config.working_dir, "/srv");
     }

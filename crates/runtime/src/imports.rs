@@ -7,7 +7,7 @@ use wasmtime::component::Component;
 use crate::preview1;
 
 /// Instances that the linker defines, up to their version.
-const OFFERED: [&str; 28] = [
+const SUPPORTED: [&str; 28] = [
     "coracle:lifecycle/stop",
     "coracle:permissions/permissions",
     "coracle:process/processes",
@@ -38,7 +38,7 @@ const OFFERED: [&str; 28] = [
     "wasi:sockets/network",
 ];
 /// The other interfaces of `wasi:sockets`, which have one name as a prefix of another.
-const OFFERED_SOCKETS: [&str; 4] = [
+const SUPPORTED_SOCKETS: [&str; 4] = [
     "wasi:sockets/tcp",
     "wasi:sockets/tcp-create-socket",
     "wasi:sockets/udp",
@@ -56,13 +56,13 @@ const DRAFTS: [&str; 4] = [
 /// A guest imports what this runtime does not offer.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("it imports {import}, which this runtime does not offer: {advice}")]
-pub(crate) struct NotOffered {
+pub(crate) struct UnsupportedImport {
     import: String,
     advice: &'static str,
 }
 
 /// Checks an import of a core module.
-pub(crate) fn check_core(module: &str, name: &str) -> Result<(), NotOffered> {
+pub(crate) fn check_core(module: &str, name: &str) -> Result<(), UnsupportedImport> {
     let advice = match module {
         preview1::MODULE
         | preview1::MODULE_PREVIEW0
@@ -83,27 +83,27 @@ pub(crate) fn check_core(module: &str, name: &str) -> Result<(), NotOffered> {
         }
         _ => "a module gets WASI 0.1, and a component WASI 0.2; link the rest in",
     };
-    Err(NotOffered { import: format!("{module}#{name}"), advice })
+    Err(UnsupportedImport { import: format!("{module}#{name}"), advice })
 }
 
 /// Checks the imports of a component.
-pub(crate) fn check_component(engine: &Engine, component: &Component) -> Result<(), NotOffered> {
+pub(crate) fn check_component(engine: &Engine, component: &Component) -> Result<(), UnsupportedImport> {
     let ty = component.component_type();
     ty.imports(engine).try_for_each(|(import, _)| check_interface(import))
 }
 
-fn check_interface(import: &str) -> Result<(), NotOffered> {
+fn check_interface(import: &str) -> Result<(), UnsupportedImport> {
     let (name, version) = import.split_once('@').unwrap_or((import, ""));
     if DRAFTS.contains(&import) {
         return Ok(());
     }
-    let known = OFFERED.contains(&name) || OFFERED_SOCKETS.contains(&name);
-    let of_wasi = name.starts_with("wasi:");
-    if known && (!of_wasi || version.starts_with("0.2.")) {
+    let known = SUPPORTED.contains(&name) || SUPPORTED_SOCKETS.contains(&name);
+    let is_wasi = name.starts_with("wasi:");
+    if known && (!is_wasi || version.starts_with("0.2.")) {
         return Ok(());
     }
     let advice = match name.split('/').next().unwrap_or_default() {
-        _ if of_wasi && version.starts_with("0.3") => "WASI 0.3 is not supported; build it for WASI 0.2",
+        _ if is_wasi && version.starts_with("0.3") => "WASI 0.3 is not supported; build it for WASI 0.2",
         _ if known => "this version of WASI is not supported; build it for WASI 0.2",
         "wasi:keyvalue" => "store, atomics and batch are there in version 0.2.0-draft",
         "wasi:config" => "store is there in version 0.2.0-rc.1; or use environment variables",
@@ -112,7 +112,7 @@ fn check_interface(import: &str) -> Result<(), NotOffered> {
         "wasi:tls" => "link a TLS library into the guest",
         _ => "compose the component with one that exports it",
     };
-    Err(NotOffered { import: import.to_owned(), advice })
+    Err(UnsupportedImport { import: import.to_owned(), advice })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use wasmtime::component::{HasData, Linker, Resource, ResourceTable};
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 use wasmtime_wasi::runtime::spawn_blocking;
 
-use crate::files::{Bucket, Root};
+use crate::files::{Bucket, ContainerFs};
 
 mod generated {
     wasmtime::component::bindgen!({
@@ -24,13 +24,13 @@ use generated::wasi::keyvalue::store::{Error, KeyResponse};
 use generated::wasi::keyvalue::{atomics, batch, store};
 
 /// Keys that are listed at a time.
-const KEYS_AT_ONCE: usize = 1000;
+const KEYS_PER_PAGE: usize = 1000;
 
-type Answer<T> = wasmtime::Result<Result<T, Error>>;
+type HostResult<T> = wasmtime::Result<Result<T, Error>>;
 
 /// A guest's buckets: what the bindings are implemented for.
 pub(crate) struct KeyValues<'a> {
-    pub(crate) root: Option<&'a Root>,
+    pub(crate) root: Option<&'a ContainerFs>,
     pub(crate) table: &'a mut ResourceTable,
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn add_to_linker<T: Send + 'static>(
     batch::add_to_linker::<T, HasKeyValues>(linker, values)
 }
 
-fn failed(code: ErrorCode) -> Error {
+fn to_error(code: ErrorCode) -> Error {
     match code {
         ErrorCode::ReadOnly | ErrorCode::Access | ErrorCode::NotPermitted => Error::AccessDenied,
         other => Error::Other(other.to_string()),
@@ -58,48 +58,48 @@ fn failed(code: ErrorCode) -> Error {
 
 impl KeyValues<'_> {
     /// Does something with a bucket where waiting for the disk holds up nobody else.
-    async fn with<T: Send + 'static>(
+    async fn with_bucket<T: Send + 'static>(
         &mut self,
         bucket: &Resource<Bucket>,
-        work: impl FnOnce(Bucket) -> Result<T, ErrorCode> + Send + 'static,
-    ) -> Answer<T> {
+        operation: impl FnOnce(Bucket) -> Result<T, ErrorCode> + Send + 'static,
+    ) -> HostResult<T> {
         let bucket = self.table.get(bucket)?.clone();
-        Ok(spawn_blocking(move || work(bucket)).await.map_err(failed))
+        Ok(spawn_blocking(move || operation(bucket)).await.map_err(to_error))
     }
 }
 
 impl store::Host for KeyValues<'_> {
-    async fn open(&mut self, identifier: String) -> Answer<Resource<Bucket>> {
+    async fn open(&mut self, identifier: String) -> HostResult<Resource<Bucket>> {
         let Some(root) = self.root.cloned() else { return Ok(Err(Error::NoSuchStore)) };
         match spawn_blocking(move || root.bucket(&identifier)).await {
             None => Ok(Err(Error::NoSuchStore)),
-            Some(Err(code)) => Ok(Err(failed(code))),
+            Some(Err(code)) => Ok(Err(to_error(code))),
             Some(Ok(bucket)) => Ok(Ok(self.table.push(bucket)?)),
         }
     }
 }
 
 impl store::HostBucket for KeyValues<'_> {
-    async fn get(&mut self, bucket: Resource<Bucket>, key: String) -> Answer<Option<Vec<u8>>> {
-        self.with(&bucket, move |bucket| bucket.get(&key)).await
+    async fn get(&mut self, bucket: Resource<Bucket>, key: String) -> HostResult<Option<Vec<u8>>> {
+        self.with_bucket(&bucket, move |bucket| bucket.get(&key)).await
     }
 
-    async fn set(&mut self, bucket: Resource<Bucket>, key: String, value: Vec<u8>) -> Answer<()> {
-        self.with(&bucket, move |bucket| bucket.set(&key, &value)).await
+    async fn set(&mut self, bucket: Resource<Bucket>, key: String, value: Vec<u8>) -> HostResult<()> {
+        self.with_bucket(&bucket, move |bucket| bucket.set(&key, &value)).await
     }
 
-    async fn delete(&mut self, bucket: Resource<Bucket>, key: String) -> Answer<()> {
-        self.with(&bucket, move |bucket| bucket.delete(&key)).await
+    async fn delete(&mut self, bucket: Resource<Bucket>, key: String) -> HostResult<()> {
+        self.with_bucket(&bucket, move |bucket| bucket.delete(&key)).await
     }
 
-    async fn exists(&mut self, bucket: Resource<Bucket>, key: String) -> Answer<bool> {
-        self.with(&bucket, move |bucket| bucket.exists(&key)).await
+    async fn exists(&mut self, bucket: Resource<Bucket>, key: String) -> HostResult<bool> {
+        self.with_bucket(&bucket, move |bucket| bucket.exists(&key)).await
     }
 
-    async fn list_keys(&mut self, bucket: Resource<Bucket>, cursor: Option<u64>) -> Answer<KeyResponse> {
+    async fn list_keys(&mut self, bucket: Resource<Bucket>, cursor: Option<u64>) -> HostResult<KeyResponse> {
         let skipped = cursor.unwrap_or(0);
-        self.with(&bucket, move |bucket| {
-            let (keys, more) = bucket.keys(usize::try_from(skipped)?, KEYS_AT_ONCE)?;
+        self.with_bucket(&bucket, move |bucket| {
+            let (keys, more) = bucket.keys(usize::try_from(skipped)?, KEYS_PER_PAGE)?;
             let cursor = more.then_some(skipped + keys.len() as u64);
             Ok(KeyResponse { keys, cursor })
         })
@@ -113,8 +113,8 @@ impl store::HostBucket for KeyValues<'_> {
 }
 
 impl atomics::Host for KeyValues<'_> {
-    async fn increment(&mut self, bucket: Resource<Bucket>, key: String, delta: u64) -> Answer<u64> {
-        self.with(&bucket, move |bucket| bucket.increment(&key, delta)).await
+    async fn increment(&mut self, bucket: Resource<Bucket>, key: String, delta: u64) -> HostResult<u64> {
+        self.with_bucket(&bucket, move |bucket| bucket.increment(&key, delta)).await
     }
 }
 
@@ -123,20 +123,22 @@ impl batch::Host for KeyValues<'_> {
         &mut self,
         bucket: Resource<Bucket>,
         keys: Vec<String>,
-    ) -> Answer<Vec<Option<(String, Vec<u8>)>>> {
-        let work = move |bucket: Bucket| {
+    ) -> HostResult<Vec<Option<(String, Vec<u8>)>>> {
+        let operation = move |bucket: Bucket| {
             let pair = |key: String| Ok(bucket.get(&key)?.map(|value| (key, value)));
             keys.into_iter().map(pair).collect()
         };
-        self.with(&bucket, work).await
+        self.with_bucket(&bucket, operation).await
     }
 
-    async fn set_many(&mut self, bucket: Resource<Bucket>, pairs: Vec<(String, Vec<u8>)>) -> Answer<()> {
-        self.with(&bucket, move |bucket| pairs.iter().try_for_each(|(key, value)| bucket.set(key, value)))
-            .await
+    async fn set_many(&mut self, bucket: Resource<Bucket>, pairs: Vec<(String, Vec<u8>)>) -> HostResult<()> {
+        self.with_bucket(&bucket, move |bucket| {
+            pairs.iter().try_for_each(|(key, value)| bucket.set(key, value))
+        })
+        .await
     }
 
-    async fn delete_many(&mut self, bucket: Resource<Bucket>, keys: Vec<String>) -> Answer<()> {
-        self.with(&bucket, move |bucket| keys.iter().try_for_each(|key| bucket.delete(key))).await
+    async fn delete_many(&mut self, bucket: Resource<Bucket>, keys: Vec<String>) -> HostResult<()> {
+        self.with_bucket(&bucket, move |bucket| keys.iter().try_for_each(|key| bucket.delete(key))).await
     }
 }

@@ -34,19 +34,19 @@ pub(crate) struct ContainerLog {
 
 #[derive(Debug)]
 struct Inner {
-    file: Option<OpenFile>,
+    file: Option<LogFile>,
     stdout: Vec<u8>,
     stderr: Vec<u8>,
     bytes_max: u64,
 }
 
 #[derive(Debug)]
-struct OpenFile {
+struct LogFile {
     path: PathBuf,
     file: File,
     bytes: u64,
     /// The file was renamed, and there is no new one yet.
-    is_outdated: bool,
+    is_rotated: bool,
 }
 
 impl ContainerLog {
@@ -55,7 +55,7 @@ impl ContainerLog {
     /// # Errors
     /// When it or its directory cannot be made.
     pub(crate) fn open(path: Option<&Path>) -> io::Result<Self> {
-        let file = path.map(OpenFile::open).transpose()?;
+        let file = path.map(LogFile::open).transpose()?;
         let inner = Inner { file, stdout: Vec::new(), stderr: Vec::new(), bytes_max: FILE_BYTES_MAX };
         Ok(Self { inner: Mutex::new(inner) })
     }
@@ -67,8 +67,8 @@ impl ContainerLog {
     pub(crate) fn reopen(&self) -> io::Result<()> {
         let mut inner = self.inner.lock();
         if let Some(open) = &mut inner.file {
-            open.is_outdated = true;
-            open.renew()?;
+            open.is_rotated = true;
+            open.reopen_if_rotated()?;
         }
         Ok(())
     }
@@ -88,7 +88,7 @@ impl ContainerLog {
         for source in [Source::Stdout, Source::Stderr] {
             let rest = std::mem::take(inner.partial(source));
             if !rest.is_empty() {
-                record(&mut records, source, false, &rest);
+                push_record(&mut records, source, false, &rest);
             }
         }
         inner.append(&records);
@@ -106,12 +106,12 @@ impl Inner {
     fn split(&mut self, source: Source, mut bytes: &[u8], records: &mut Vec<u8>) {
         let partial = self.partial(source);
         while !bytes.is_empty() {
-            let room = LINE_BYTES_MAX - partial.len();
-            let piece = &bytes[..room.min(bytes.len())];
+            let remaining = LINE_BYTES_MAX - partial.len();
+            let piece = &bytes[..remaining.min(bytes.len())];
             match piece.iter().position(|byte| *byte == b'\n') {
                 Some(end) => {
                     partial.extend_from_slice(&piece[..end]);
-                    record(records, source, true, partial);
+                    push_record(records, source, true, partial);
                     partial.clear();
                     bytes = &bytes[end + 1..];
                 }
@@ -120,10 +120,10 @@ impl Inner {
                     bytes = &bytes[piece.len()..];
                     // A full line that ends exactly here is not a partial one.
                     if partial.len() == LINE_BYTES_MAX && bytes.first() != Some(&b'\n') {
-                        record(records, source, false, partial);
+                        push_record(records, source, false, partial);
                         partial.clear();
                     } else if partial.len() == LINE_BYTES_MAX {
-                        record(records, source, true, partial);
+                        push_record(records, source, true, partial);
                         partial.clear();
                         bytes = &bytes[1..];
                     }
@@ -137,9 +137,9 @@ impl Inner {
         let Some(open) = self.file.as_mut().filter(|_| !records.is_empty()) else {
             return;
         };
-        let is_known = open.is_outdated;
-        if let Err(error) = open.rotate_beyond(bytes_max).and_then(|()| open.renew())
-            && !is_known
+        let was_rotated = open.is_rotated;
+        if let Err(error) = open.rotate_if_full(bytes_max).and_then(|()| open.reopen_if_rotated())
+            && !was_rotated
         {
             tracing::warn!(path = %open.path.display(), %error, "container log not rotated");
         }
@@ -152,37 +152,37 @@ impl Inner {
     }
 }
 
-impl OpenFile {
+impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
         if let Some(dir) = path.parent() {
             std::fs::create_dir_all(dir)?;
         }
         let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(Self { path: path.to_path_buf(), file, bytes, is_outdated: false })
+        Ok(Self { path: path.to_path_buf(), file, bytes, is_rotated: false })
     }
 
     /// Opens the new file, if there is to be one.
-    fn renew(&mut self) -> io::Result<()> {
-        if self.is_outdated {
+    fn reopen_if_rotated(&mut self) -> io::Result<()> {
+        if self.is_rotated {
             *self = Self::open(&self.path)?;
         }
         Ok(())
     }
 
-    fn rotate_beyond(&mut self, bytes_max: u64) -> io::Result<()> {
-        if self.bytes < bytes_max || self.is_outdated {
+    fn rotate_if_full(&mut self, bytes_max: u64) -> io::Result<()> {
+        if self.bytes < bytes_max || self.is_rotated {
             return Ok(());
         }
         let mut older = self.path.clone().into_os_string();
         older.push(".1");
         std::fs::rename(&self.path, older)?;
-        self.is_outdated = true;
+        self.is_rotated = true;
         Ok(())
     }
 }
 
-fn record(out: &mut Vec<u8>, source: Source, full: bool, text: &[u8]) {
+fn push_record(out: &mut Vec<u8>, source: Source, full: bool, text: &[u8]) {
     let source = match source {
         Source::Stdout => "stdout",
         Source::Stderr => "stderr",

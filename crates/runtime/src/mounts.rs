@@ -25,7 +25,7 @@ use coracle_cri::{EPHEMERAL_STORAGE, LASTING_FILES, MEMORY_VOLUMES, VOLUME_GROUP
 use serde::Deserialize;
 
 use crate::files::{self, HostDevice, MountPoint, MountSource, Volumes};
-use crate::record::second_name;
+use crate::record::mount_link_path;
 use crate::spec::SpecError;
 
 /// Bytes that a container may write outside of its volumes when nothing sets a limit.
@@ -35,7 +35,7 @@ const LINKS_MAX: usize = 40;
 
 /// A volume in memory, as the annotation names it.
 #[derive(Deserialize)]
-struct InMemory {
+struct MemoryVolume {
     volume: String,
     bytes: Option<u64>,
     #[serde(default)]
@@ -43,30 +43,31 @@ struct InMemory {
 }
 
 /// Where mounts come from.
-pub(crate) struct Sources<'a> {
+pub(crate) struct MountResolver<'a> {
     pub(crate) images: &'a coracle_images::Store,
     /// The pod's volumes in memory.
     pub(crate) volumes: &'a Volumes,
     /// The container's own; second names of files are beside it.
-    pub(crate) folder: &'a Path,
+    pub(crate) upper_dir: &'a Path,
     /// Whether a guest that runs can put links into a directory of the host.
-    pub(crate) is_written: &'a dyn Fn(&Path) -> bool,
+    pub(crate) is_guest_writable: &'a dyn Fn(&Path) -> bool,
 }
 
-impl Sources<'_> {
+impl MountResolver<'_> {
     /// Everything that a container mounts.
     ///
     /// # Errors
     /// When a path is not absolute or its source cannot be had.
     pub(crate) fn mount_points(&self, config: &ContainerConfig) -> Result<Vec<MountPoint>, SpecError> {
-        let in_memory: HashMap<String, InMemory> = annotation(config, MEMORY_VOLUMES)?.unwrap_or_default();
+        let in_memory: HashMap<String, MemoryVolume> =
+            annotation(config, MEMORY_VOLUMES)?.unwrap_or_default();
         let lasting: Vec<String> = annotation(config, LASTING_FILES)?.unwrap_or_default();
         let groups: HashMap<String, u32> = annotation(config, VOLUME_GROUPS)?.unwrap_or_default();
         let mounts = config.mounts.iter().enumerate();
-        let points = mounts.map(|(number, mount)| {
+        let points = mounts.map(|(index, mount)| {
             let may_be_replaced = !lasting.contains(&mount.container_path);
             let group = groups.get(&mount.container_path).copied();
-            self.mount_point(mount, may_be_replaced.then_some(number), &in_memory, group)
+            self.mount_point(mount, may_be_replaced.then_some(index), &in_memory, group)
         });
         points.chain(config.devices.iter().map(device)).collect()
     }
@@ -75,24 +76,24 @@ impl Sources<'_> {
     fn mount_point(
         &self,
         mount: &Mount,
-        number: Option<usize>,
-        in_memory: &HashMap<String, InMemory>,
+        index: Option<usize>,
+        in_memory: &HashMap<String, MemoryVolume>,
         group: Option<u32>,
     ) -> Result<MountPoint, SpecError> {
-        let at = mount_path(&mount.container_path)?;
-        let what = match (&mount.image, in_memory.get(&mount.container_path)) {
-            (Some(image), _) => self.image(&image.image, &mount.image_sub_path)?,
+        let target = mount_path(&mount.container_path)?;
+        let source = match (&mount.image, in_memory.get(&mount.container_path)) {
+            (Some(image), _) => self.image_source(&image.image, &mount.image_sub_path)?,
             (None, Some(volume)) => MountSource::Memory(
-                self.volumes.volume(&volume.volume, volume.bytes, group),
+                self.volumes.get_or_create(&volume.volume, volume.bytes, group),
                 volume.path.clone(),
             ),
-            (None, None) => self.of_host(Path::new(&mount.host_path), number)?,
+            (None, None) => self.host_source(Path::new(&mount.host_path), index)?,
         };
-        let writable = !mount.readonly && !matches!(what, MountSource::Image(..));
-        Ok(MountPoint { at, what, writable, group })
+        let writable = !mount.readonly && !matches!(source, MountSource::Image(..));
+        Ok(MountPoint { target, source, writable, group })
     }
 
-    fn image(&self, name: &str, path: &str) -> Result<MountSource, SpecError> {
+    fn image_source(&self, name: &str, path: &str) -> Result<MountSource, SpecError> {
         let failed = |problem: &str| SpecError::Mount { what: name.to_owned(), problem: problem.to_owned() };
         let found = self.images.resolve(name).ok_or_else(|| failed("the image is not on this node"))?;
         let image = self.images.image(&found).map_err(|error| failed(&error.to_string()))?;
@@ -100,19 +101,19 @@ impl Sources<'_> {
         Ok(MountSource::Image(root, path.to_owned()))
     }
 
-    fn of_host(&self, path: &Path, number: Option<usize>) -> Result<MountSource, SpecError> {
+    fn host_source(&self, path: &Path, index: Option<usize>) -> Result<MountSource, SpecError> {
         let failed = |error: io::Error| SpecError::Mount {
             what: path.display().to_string(),
             problem: error.to_string(),
         };
-        let (path, is_directory) = real_place(path, self.is_written).map_err(failed)?;
+        let (path, is_directory) = resolve_or_create(path, self.is_guest_writable).map_err(failed)?;
         if is_directory {
             return Ok(MountSource::Directory(path));
         }
-        let Some(number) = number else { return Ok(MountSource::File(path)) };
-        let second = second_name(self.folder, number);
-        match files::link(&path, &second) {
-            Ok(()) => Ok(MountSource::File(second)),
+        let Some(index) = index else { return Ok(MountSource::File(path)) };
+        let link = mount_link_path(self.upper_dir, index);
+        match files::hard_link(&path, &link) {
+            Ok(()) => Ok(MountSource::File(link)),
             Err(error) => {
                 tracing::debug!(path = %path.display(), %error, "mounted where it is");
                 Ok(MountSource::File(path))
@@ -123,12 +124,12 @@ impl Sources<'_> {
 
 fn device(device: &coracle_cri::runtime::v1::Device) -> Result<MountPoint, SpecError> {
     let (is_readable, is_writable) = (device.permissions.contains('r'), device.permissions.contains('w'));
-    let what = MountSource::HostDevice(HostDevice {
+    let source = MountSource::HostDevice(HostDevice {
         path: device.host_path.clone().into(),
         is_readable,
         is_writable,
     });
-    Ok(MountPoint { at: mount_path(&device.container_path)?, what, writable: is_writable, group: None })
+    Ok(MountPoint { target: mount_path(&device.container_path)?, source, writable: is_writable, group: None })
 }
 
 /// Bytes that a container may write outside of its volumes.
@@ -162,12 +163,12 @@ fn mount_path(path: &str) -> Result<String, SpecError> {
 }
 
 /// Where a path of the host leads, and whether that is a directory. It is one that is made where nothing is.
-fn real_place(path: &Path, is_written: &dyn Fn(&Path) -> bool) -> io::Result<(PathBuf, bool)> {
+fn resolve_or_create(path: &Path, is_guest_writable: &dyn Fn(&Path) -> bool) -> io::Result<(PathBuf, bool)> {
     // Hardly any path leads through links.
     if let Some(found) = files::stat_without_links(path) {
         return Ok((path.to_owned(), found.is_dir()));
     }
-    let path = real_path(path, is_written)?;
+    let path = real_path(path, is_guest_writable)?;
     match fs::symlink_metadata(&path) {
         Ok(found) => Ok((path, found.is_dir())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -180,7 +181,7 @@ fn real_place(path: &Path, is_written: &dyn Fn(&Path) -> bool) -> io::Result<(Pa
 
 /// Where a path of the host leads. Links are followed only from directories that no guest can write to:
 /// one could put a link to anywhere in the place of a directory that another container mounts.
-fn real_path(path: &Path, is_written: &dyn Fn(&Path) -> bool) -> io::Result<PathBuf> {
+fn real_path(path: &Path, is_guest_writable: &dyn Fn(&Path) -> bool) -> io::Result<PathBuf> {
     let mut real = PathBuf::from("/");
     let names =
         |path: &Path| path.components().rev().map(|part| part.as_os_str().to_owned()).collect::<Vec<_>>();
@@ -196,9 +197,9 @@ fn real_path(path: &Path, is_written: &dyn Fn(&Path) -> bool) -> io::Result<Path
                     continue;
                 };
                 links += 1;
-                if links > LINKS_MAX || is_written(&real) {
-                    let why = format!("{} is a link, which is not followed there", next.display());
-                    return Err(io::Error::other(why));
+                if links > LINKS_MAX || is_guest_writable(&real) {
+                    let message = format!("{} is a link, which is not followed there", next.display());
+                    return Err(io::Error::other(message));
                 }
                 if target.is_absolute() {
                     real = PathBuf::from("/");
@@ -228,11 +229,11 @@ mod tests {
     fn points_of(dir: &Path, config: &ContainerConfig) -> Result<Vec<MountPoint>, SpecError> {
         let images = coracle_images::Store::open(None).unwrap();
         coracle_images::samples::register(&images).unwrap();
-        let sources = Sources {
+        let sources = MountResolver {
             images: &images,
             volumes: &Volumes::default(),
-            folder: &dir.join("own"),
-            is_written: &|directory| directory.ends_with("shared"),
+            upper_dir: &dir.join("own"),
+            is_guest_writable: &|directory| directory.ends_with("shared"),
         };
         sources.mount_points(config)
     }
@@ -242,12 +243,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("key"), "old").unwrap();
         let found = points(dir.path(), vec![mount(&dir.path().join("key"), "/etc//./key")]).unwrap();
-        assert_eq!(found[0].at, "/etc/key");
+        assert_eq!(found[0].target, "/etc/key");
         fs::write(dir.path().join("new"), "new").unwrap();
         fs::rename(dir.path().join("new"), dir.path().join("key")).unwrap();
         // The same at the second time, when the container starts.
         for _ in 0..2 {
-            let MountSource::File(path) = &found[0].what else { panic!("a file") };
+            let MountSource::File(path) = &found[0].source else { panic!("a file") };
             assert_eq!(fs::read_to_string(path).unwrap(), "old");
             points(dir.path(), vec![mount(&dir.path().join("key"), "/etc/key")]).unwrap();
         }
@@ -262,8 +263,8 @@ mod tests {
         let annotations = [(LASTING_FILES.to_owned(), r#"["/key"]"#.to_owned())].into();
         let config = ContainerConfig { mounts, annotations, ..Default::default() };
         let found = points_of(dir.path(), &config).unwrap();
-        assert!(matches!(&found[0].what, MountSource::File(path) if *path == key));
-        assert!(matches!(&found[1].what, MountSource::File(path) if *path != key));
+        assert!(matches!(&found[0].source, MountSource::File(path) if *path == key));
+        assert!(matches!(&found[1].source, MountSource::File(path) if *path != key));
     }
 
     #[test]
@@ -271,7 +272,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let absent = dir.path().join("some/where");
         let found = points(dir.path(), vec![mount(&absent, "/x")]).unwrap();
-        assert!(matches!(&found[0].what, MountSource::Directory(path) if path.is_dir()));
+        assert!(matches!(&found[0].source, MountSource::Directory(path) if path.is_dir()));
         assert!(absent.is_dir());
     }
 
@@ -284,7 +285,7 @@ mod tests {
         symlink("/", shared.join("out")).unwrap();
         symlink("../shared/deep", own.join("in")).unwrap();
         let found = points(dir.path(), vec![mount(&own.join("in"), "/x")]).unwrap();
-        assert!(matches!(&found[0].what, MountSource::Directory(path) if path.ends_with("shared/deep")));
+        assert!(matches!(&found[0].source, MountSource::Directory(path) if path.ends_with("shared/deep")));
         for path in ["out", "out/etc"] {
             let refused = points(dir.path(), vec![mount(&shared.join(path), "/x")]);
             assert!(matches!(refused, Err(SpecError::Mount { .. })), "{path}");

@@ -7,7 +7,7 @@ use wasmtime::component::{HasData, Linker};
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode as FileError;
 use wasmtime_wasi::runtime::spawn_blocking;
 
-use crate::files::{BaseDirectory, Credentials, FileResult, Permissions, Root};
+use crate::files::{BaseDirectory, ContainerFs, Credentials, FileResult, Permissions};
 
 mod generated {
     wasmtime::component::bindgen!({
@@ -21,24 +21,24 @@ use generated::coracle::permissions::permissions::{self, ErrorCode, FilePermissi
 
 /// Bits of a mode that guests may set: those that change who a program runs as would mean nothing to a guest, and
 /// something to the host.
-pub(crate) const SETTABLE: u32 = 0o1777;
+pub(crate) const SETTABLE_MODE_BITS: u32 = 0o1777;
 
 /// A guest's files, as the bindings see them. Without a root there are none.
-pub(crate) struct Access<'a> {
-    pub(crate) root: Option<&'a Root>,
+pub(crate) struct PermissionsView<'a> {
+    pub(crate) root: Option<&'a ContainerFs>,
 }
 
-struct HasAccess;
+struct HasPermissions;
 
-impl HasData for HasAccess {
-    type Data<'a> = Access<'a>;
+impl HasData for HasPermissions {
+    type Data<'a> = PermissionsView<'a>;
 }
 
 pub(crate) fn add_to_linker<T: Send + 'static>(
     linker: &mut Linker<T>,
-    access: fn(&mut T) -> Access<'_>,
+    view: fn(&mut T) -> PermissionsView<'_>,
 ) -> wasmtime::Result<()> {
-    permissions::add_to_linker::<T, HasAccess>(linker, access)
+    permissions::add_to_linker::<T, HasPermissions>(linker, view)
 }
 
 impl From<FileError> for ErrorCode {
@@ -56,23 +56,23 @@ impl From<FileError> for ErrorCode {
 
 /// Does something with an absolute path, where waiting for the disk holds up nobody.
 pub(crate) async fn with_path<T: Send + 'static>(
-    root: Option<&Root>,
+    root: Option<&ContainerFs>,
     path: String,
-    work: impl FnOnce(&BaseDirectory, &str, &Credentials) -> FileResult<T> + Send + 'static,
+    operation: impl FnOnce(&BaseDirectory, &str, &Credentials) -> FileResult<T> + Send + 'static,
 ) -> FileResult<T> {
     let root = root.ok_or(FileError::NoEntry)?;
-    let (base, who) = (root.base(), Arc::clone(root.credentials()));
+    let (base, credentials) = (root.base(), Arc::clone(root.credentials()));
     spawn_blocking(move || match path.trim_start_matches('/') {
-        "" => work(&base, ".", &who),
-        path => work(&base, path, &who),
+        "" => operation(&base, ".", &credentials),
+        path => operation(&base, path, &credentials),
     })
     .await
 }
 
-impl Host for Access<'_> {
+impl Host for PermissionsView<'_> {
     async fn own_identity(&mut self) -> wasmtime::Result<Identity> {
-        let who = self.root.map(|root| Credentials::clone(root.credentials())).unwrap_or_default();
-        Ok(Identity { user: who.user, group: who.group, groups: who.groups })
+        let credentials = self.root.map(|root| Credentials::clone(root.credentials())).unwrap_or_default();
+        Ok(Identity { user: credentials.user, group: credentials.group, groups: credentials.groups })
     }
 
     async fn get(
@@ -80,17 +80,21 @@ impl Host for Access<'_> {
         path: String,
         follow: bool,
     ) -> wasmtime::Result<Result<FilePermissions, ErrorCode>> {
-        let found =
-            with_path(self.root, path, move |base, path, who| base.permissions(path, follow, who)).await;
-        let shown = |Permissions { mode, user, group }| FilePermissions { mode, user, group };
-        Ok(found.map(shown).map_err(Into::into))
+        let found = with_path(self.root, path, move |base, path, credentials| {
+            base.permissions(path, follow, credentials)
+        })
+        .await;
+        let convert = |Permissions { mode, user, group }| FilePermissions { mode, user, group };
+        Ok(found.map(convert).map_err(Into::into))
     }
 
     async fn set_mode(&mut self, path: String, mode: u32) -> wasmtime::Result<Result<(), ErrorCode>> {
-        if mode & !SETTABLE != 0 {
+        if mode & !SETTABLE_MODE_BITS != 0 {
             return Ok(Err(ErrorCode::Invalid));
         }
-        let set = with_path(self.root, path, move |base, path, who| base.set_mode(path, mode, who)).await;
+        let set =
+            with_path(self.root, path, move |base, path, credentials| base.set_mode(path, mode, credentials))
+                .await;
         Ok(set.map_err(Into::into))
     }
 }

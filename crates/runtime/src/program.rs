@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use coracle_images::{CodeCache, Digest, ModuleInfo, Target};
-use coracle_network::Bound;
+use coracle_network::BoundSocket;
 use wasmtime::component::Component;
 use wasmtime::{Engine, ExternType, InstancePre, Module, Precompiled, Store};
 use wasmtime_wasi::p2::bindings::CommandPre;
@@ -13,7 +13,7 @@ use wasmtime_wasi_http::p2::bindings::ProxyPre;
 
 use crate::cost::CostError;
 use crate::guest::{Guest, Linkers};
-use crate::imports::{self, NotOffered};
+use crate::imports::{self, UnsupportedImport};
 use crate::preview1;
 
 /// The function that starts a module.
@@ -36,7 +36,7 @@ pub(crate) struct Origin {
     /// Whether it was in the code cache.
     pub(crate) is_cached: bool,
     /// How long compiling or loading took.
-    pub(crate) took: Duration,
+    pub(crate) load_time: Duration,
     /// What the module says about itself, once somebody has asked.
     pub(crate) info: OnceLock<Option<Box<ModuleInfo>>>,
 }
@@ -51,14 +51,14 @@ pub(crate) enum Command {
         /// The exported function that starts it.
         start: String,
         /// Whether it can serve at sockets that were opened for it.
-        accepts: bool,
+        accepts_connections: bool,
     },
 }
 
 impl Command {
     /// Whether it can serve at sockets that were opened for it.
-    pub(crate) fn accepts(&self) -> bool {
-        matches!(self, Self::Module { accepts: true, .. })
+    pub(crate) fn accepts_connections(&self) -> bool {
+        matches!(self, Self::Module { accepts_connections: true, .. })
     }
 
     /// Runs to the end; the inner result is what a component answers. `sockets` are for a module that accepts.
@@ -68,7 +68,7 @@ impl Command {
     pub(crate) async fn run(
         &self,
         store: &mut Store<Guest>,
-        sockets: Vec<Bound>,
+        sockets: Vec<BoundSocket>,
     ) -> wasmtime::Result<Result<(), ()>> {
         let (linked, start) = match self {
             Self::Component(component) => {
@@ -91,13 +91,13 @@ impl Command {
 
 /// A module, and what of it is run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Source {
+pub(crate) struct ProgramSource {
     pub(crate) module: Digest,
     /// The function that starts it in place of `_start`.
     function: Option<String>,
 }
 
-impl Source {
+impl ProgramSource {
     /// Of a command's first word, where a function may be named behind `#`, as runwasi has it.
     pub(crate) fn new(module: Digest, command: &str) -> Self {
         let function = command.split_once('#').map(|(_, function)| function);
@@ -113,18 +113,18 @@ pub(crate) enum ProgramError {
     #[error("{0:?} cannot start the module: {1}")]
     Function(String, &'static str),
     #[error("the module cannot be run: {0}")]
-    NotOffered(#[from] NotOffered),
+    UnsupportedImport(#[from] UnsupportedImport),
     #[error("the module cannot be run: {0}")]
     Link(String),
     #[error("the module does not compile: {0}")]
     Compile(String),
     #[error("the module is not compiled: {0}")]
-    TooDear(#[from] CostError),
+    TooExpensive(#[from] CostError),
     #[error(
         "the module exports neither wasi:cli/run nor wasi:http/incoming-handler of WASI 0.2, \
          nor _start of preview 1: there is nothing to start"
     )]
-    NoEntry,
+    NoEntryPoint,
     #[error(transparent)]
     Read(#[from] coracle_images::ReadError),
 }
@@ -143,24 +143,28 @@ impl Program {
     pub(crate) fn new(
         linkers: &Linkers,
         code: Code,
-        source: &Source,
+        source: &ProgramSource,
         origin: Origin,
     ) -> Result<Self, ProgramError> {
         match (code, &source.function) {
             (Code::Component(_), Some(function)) => {
                 Err(ProgramError::Function(function.clone(), "a component says itself how it is started"))
             }
-            (Code::Component(component), None) => Self::of_component(linkers, &component, origin),
+            (Code::Component(component), None) => Self::from_component(linkers, &component, origin),
             (Code::Module(module), function) => {
-                Self::of_module(linkers, &module, function.as_deref(), origin)
+                Self::from_module(linkers, &module, function.as_deref(), origin)
             }
         }
     }
 
-    fn of_component(linkers: &Linkers, component: &Component, origin: Origin) -> Result<Self, ProgramError> {
+    fn from_component(
+        linkers: &Linkers,
+        component: &Component,
+        origin: Origin,
+    ) -> Result<Self, ProgramError> {
         let engine = linkers.components.engine();
         imports::check_component(engine, component)?;
-        let linked = linkers.components.instantiate_pre(component).map_err(unlinked)?;
+        let linked = linkers.components.instantiate_pre(component).map_err(link_error)?;
         let exports = |interface: &str| {
             let ty = component.component_type();
             let mut names = ty.exports(engine).map(|(name, _)| name.to_owned());
@@ -169,14 +173,14 @@ impl Program {
         let (is_http, is_command) =
             (exports("wasi:http/incoming-handler@0.2."), exports("wasi:cli/run@0.2."));
         if !is_http && !is_command {
-            return Err(ProgramError::NoEntry);
+            return Err(ProgramError::NoEntryPoint);
         }
-        let http = is_http.then(|| ProxyPre::new(linked.clone())).transpose().map_err(unlinked)?;
-        let command = is_command.then(|| CommandPre::new(linked)).transpose().map_err(unlinked)?;
+        let http = is_http.then(|| ProxyPre::new(linked.clone())).transpose().map_err(link_error)?;
+        let command = is_command.then(|| CommandPre::new(linked)).transpose().map_err(link_error)?;
         Ok(Self { command: command.map(Command::Component), http, origin })
     }
 
-    fn of_module(
+    fn from_module(
         linkers: &Linkers,
         module: &Module,
         function: Option<&str>,
@@ -188,7 +192,7 @@ impl Program {
         let start = function.unwrap_or(START);
         match (module.get_export(start), function) {
             (Some(ExternType::Func(ty)), _) if ty.params().len() == 0 && ty.results().len() == 0 => {}
-            (_, None) => return Err(ProgramError::NoEntry),
+            (_, None) => return Err(ProgramError::NoEntryPoint),
             (Some(ExternType::Func(_)), Some(name)) => {
                 return Err(ProgramError::Function(
                     name.to_owned(),
@@ -199,17 +203,17 @@ impl Program {
                 return Err(ProgramError::Function(name.to_owned(), "the module exports no such function"));
             }
         }
-        let accepts = module.imports().any(|import| import.name() == preview1::ACCEPT);
-        let linked = linkers.modules.instantiate_pre(module).map_err(unlinked)?;
+        let accepts_connections = module.imports().any(|import| import.name() == preview1::ACCEPT);
+        let linked = linkers.modules.instantiate_pre(module).map_err(link_error)?;
         Ok(Self {
-            command: Some(Command::Module { linked, start: start.to_owned(), accepts }),
+            command: Some(Command::Module { linked, start: start.to_owned(), accepts_connections }),
             http: None,
             origin,
         })
     }
 }
 
-fn unlinked(error: wasmtime::Error) -> ProgramError {
+fn link_error(error: wasmtime::Error) -> ProgramError {
     ProgramError::Link(format!("{error:#}"))
 }
 
@@ -226,7 +230,7 @@ impl Code {
     ///
     /// # Errors
     /// When it is no code of this engine.
-    pub(crate) fn keep(
+    pub(crate) fn load_and_cache(
         engine: &Engine,
         code: &[u8],
         cache: &CodeCache,

@@ -36,9 +36,9 @@ const FORMAT: u32 = 3;
 const VERSION: &str = r#"{"format":3,"oldest_reader":2}"#;
 const JOURNAL: &str = "journal";
 /// The byte of an entry with more of a container.
-const MORE: u8 = 5;
+const CONTAINER_PATCH: u8 = 5;
 /// Bytes of an entry before its kind: length and checksum.
-const ENTRY_HEAD: usize = 8;
+const HEADER_BYTES: usize = 8;
 /// The journal is written anew when it is this large, in bytes, and twice what was left of it the
 /// last time.
 const JOURNAL_BYTES_MAX: u64 = 4 << 20;
@@ -125,7 +125,7 @@ enum RecordType {
 
 impl RecordType {
     /// The byte of an entry that says that one is gone.
-    const fn gone(self) -> u8 {
+    const fn tombstone(self) -> u8 {
         self as u8 + 2
     }
 }
@@ -134,9 +134,9 @@ impl RecordType {
 #[derive(Debug)]
 pub(crate) struct Records {
     dir: PathBuf,
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<OpenFiles>>,
     /// What the last runtime left, until it is asked for.
-    left: Mutex<ById>,
+    recovered: Mutex<ById>,
 }
 
 /// The newest record of each id, not decoded.
@@ -144,7 +144,7 @@ type ById = BTreeMap<(RecordType, String), Vec<u8>>;
 
 /// What a runtime has open until it lets go.
 #[derive(Debug)]
-struct Open {
+struct OpenFiles {
     journal: Journal,
     _lock: File,
 }
@@ -160,25 +160,25 @@ struct Journal {
 impl Records {
     pub(crate) fn open(dir: &Path) -> Result<Self, StateError> {
         let files = dir.join("files");
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&files);
-        made.map_err(io_error(&files))?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&files);
+        created.map_err(io_error(&files))?;
         let lock = lock(dir)?;
         check_version(dir)?;
         let path = dir.join(JOURNAL);
-        let mut left = read_format_1(dir);
+        let mut recovered = read_format_1(dir);
         match fs::read(&path) {
-            Ok(bytes) => left.extend(newest(&bytes)),
+            Ok(bytes) => recovered.extend(replay(&bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io_error(&path)(error)),
         }
-        let journal = Journal::write(&path, &left).map_err(io_error(&path))?;
+        let journal = Journal::write(&path, &recovered).map_err(io_error(&path))?;
         for (sub, _) in FORMAT_1_DIRS {
             let _ = fs::remove_dir_all(dir.join(sub));
         }
         Ok(Self {
             dir: dir.to_path_buf(),
-            open: Mutex::new(Some(Open { journal, _lock: lock })),
-            left: Mutex::new(left),
+            open: Mutex::new(Some(OpenFiles { journal, _lock: lock })),
+            recovered: Mutex::new(recovered),
         })
     }
 
@@ -188,19 +188,20 @@ impl Records {
     }
 
     /// The sandboxes that the last runtime left; told once.
-    pub(crate) fn sandboxes(&self) -> Vec<SandboxRecord> {
-        self.left_of(RecordType::Sandbox)
+    pub(crate) fn take_sandboxes(&self) -> Vec<SandboxRecord> {
+        self.take_recovered(RecordType::Sandbox)
     }
 
     /// The containers that the last runtime left; told once.
-    pub(crate) fn containers(&self) -> Vec<ContainerRecord> {
-        self.left_of(RecordType::Container)
+    pub(crate) fn take_containers(&self) -> Vec<ContainerRecord> {
+        self.take_recovered(RecordType::Container)
     }
 
-    fn left_of<R: Message + Default>(&self, kind: RecordType) -> Vec<R> {
-        let (ours, others) =
-            std::mem::take(&mut *self.left.lock()).into_iter().partition(|((of, _), _)| *of == kind);
-        *self.left.lock() = others;
+    fn take_recovered<R: Message + Default>(&self, kind: RecordType) -> Vec<R> {
+        let (ours, others) = std::mem::take(&mut *self.recovered.lock())
+            .into_iter()
+            .partition(|((record_type, _), _)| *record_type == kind);
+        *self.recovered.lock() = others;
         let ours: ById = ours;
         ours.into_values().filter_map(|record| R::decode(&record[..]).ok()).collect()
     }
@@ -214,8 +215,8 @@ impl Records {
     }
 
     /// Adds to the record of a container whatever is neither zero nor empty here.
-    pub(crate) fn add_to_container(&self, more: &ContainerRecord) -> Result<(), StateError> {
-        self.append(MORE, |out| more.encode_raw(out))
+    pub(crate) fn patch_container(&self, patch: &ContainerRecord) -> Result<(), StateError> {
+        self.append(CONTAINER_PATCH, |out| patch.encode_raw(out))
     }
 
     pub(crate) fn remove_sandbox(&self, id: &str) {
@@ -224,17 +225,17 @@ impl Records {
 
     /// Forgets a container that has this many mounts, with all its files.
     pub(crate) fn remove_container(&self, id: &str, mounts: usize) {
-        let folder = self.files_dir(id);
+        let dir = self.files_dir(id);
         // Few containers write anything, and few mounts are files.
-        let _ = fs::remove_dir_all(&folder);
-        for number in 0..mounts {
-            let _ = fs::remove_file(second_name(&folder, number));
+        let _ = fs::remove_dir_all(&dir);
+        for index in 0..mounts {
+            let _ = fs::remove_file(mount_link_path(&dir, index));
         }
         self.remove(RecordType::Container, id);
     }
 
     fn remove(&self, kind: RecordType, id: &str) {
-        if let Err(error) = self.append(kind.gone(), |out| out.extend_from_slice(id.as_bytes())) {
+        if let Err(error) = self.append(kind.tombstone(), |out| out.extend_from_slice(id.as_bytes())) {
             tracing::warn!(%id, %error, "that it is gone is not recorded; the next runtime will look for it");
         }
     }
@@ -245,7 +246,7 @@ impl Records {
     }
 
     /// Removes the files of all containers but those that are to be kept.
-    pub(crate) fn keep_files(&self, is_kept: impl Fn(&str) -> bool) {
+    pub(crate) fn retain_files(&self, is_kept: impl Fn(&str) -> bool) {
         for entry in fs::read_dir(self.dir.join("files")).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.file_stem().and_then(|id| id.to_str()).is_some_and(&is_kept) {
@@ -267,7 +268,7 @@ impl Records {
     }
 
     fn append(&self, kind: u8, content: impl FnOnce(&mut Vec<u8>)) -> Result<(), StateError> {
-        let entry = entry(kind, content);
+        let entry = encode_entry(kind, content);
         let mut open = self.open.lock();
         // After the release the directory is another's, and what happens here is over.
         let Some(open) = open.as_mut() else { return Ok(()) };
@@ -278,8 +279,8 @@ impl Records {
 
 /// The second name of a file that is a container's mount of this number: beside the container's folder, since
 /// most have no other use for one.
-pub(crate) fn second_name(folder: &Path, number: usize) -> PathBuf {
-    folder.with_extension(format!("mount-{number}"))
+pub(crate) fn mount_link_path(dir: &Path, index: usize) -> PathBuf {
+    dir.with_extension(format!("mount-{index}"))
 }
 
 impl Journal {
@@ -287,9 +288,9 @@ impl Journal {
     fn write(path: &Path, records: &ById) -> io::Result<Self> {
         let mut all = Vec::new();
         for ((kind, _), record) in records {
-            all.extend(entry(*kind as u8, |out| out.extend_from_slice(record)));
+            all.extend(encode_entry(*kind as u8, |out| out.extend_from_slice(record)));
         }
-        let file = write_aside(path, &all)?;
+        let file = write_atomically(path, &all)?;
         let bytes = all.len() as u64;
         Ok(Self { file, bytes, bytes_max: JOURNAL_BYTES_MAX.max(2 * bytes) })
     }
@@ -299,7 +300,7 @@ impl Journal {
         self.file.write_all_at(entry, self.bytes)?;
         self.bytes += entry.len() as u64;
         if self.bytes > self.bytes_max {
-            let written = fs::read(path).and_then(|bytes| Self::write(path, &newest(&bytes)));
+            let written = fs::read(path).and_then(|bytes| Self::write(path, &replay(&bytes)));
             match written {
                 Ok(journal) => *self = journal,
                 Err(error) => {
@@ -312,11 +313,11 @@ impl Journal {
     }
 }
 
-fn entry(kind: u8, content: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut out = vec![0; ENTRY_HEAD];
+fn encode_entry(kind: u8, content: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut out = vec![0; HEADER_BYTES];
     out.push(kind);
     content(&mut out);
-    let (head, body) = out.split_at_mut(ENTRY_HEAD);
+    let (head, body) = out.split_at_mut(HEADER_BYTES);
     // Records come from requests, which are far smaller than 4 GiB.
     head[..4].copy_from_slice(&(body.len() as u32).to_le_bytes());
     head[4..].copy_from_slice(&crc32fast::hash(body).to_le_bytes());
@@ -324,9 +325,9 @@ fn entry(kind: u8, content: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 /// What a journal says in the end. An entry that is torn or damaged ends it.
-fn newest(mut journal: &[u8]) -> ById {
+fn replay(mut journal: &[u8]) -> ById {
     let mut all = BTreeMap::new();
-    while let Some((head, rest)) = journal.split_first_chunk::<ENTRY_HEAD>() {
+    while let Some((head, rest)) = journal.split_first_chunk::<HEADER_BYTES>() {
         let [a, b, c, d, checksum @ ..] = *head;
         let Some((body, rest)) = rest.split_at_checked(u32::from_le_bytes([a, b, c, d]) as usize) else {
             break;
@@ -335,21 +336,21 @@ fn newest(mut journal: &[u8]) -> ById {
         if crc32fast::hash(body) != u32::from_le_bytes(checksum) {
             break;
         }
-        for of in [RecordType::Sandbox, RecordType::Container] {
-            if *kind == of as u8
+        for record_type in [RecordType::Sandbox, RecordType::Container] {
+            if *kind == record_type as u8
                 && let Some(id) = id_of(content)
             {
-                all.insert((of, id), content.to_vec());
-            } else if *kind == of.gone() {
-                all.remove(&(of, String::from_utf8_lossy(content).into_owned()));
+                all.insert((record_type, id), content.to_vec());
+            } else if *kind == record_type.tombstone() {
+                all.remove(&(record_type, String::from_utf8_lossy(content).into_owned()));
             }
         }
-        if *kind == MORE
+        if *kind == CONTAINER_PATCH
             && let Some(id) = id_of(content)
-            && let Some(known) = all.get_mut(&(RecordType::Container, id))
+            && let Some(record) = all.get_mut(&(RecordType::Container, id))
         {
             // Protobuf messages in a row are one, in which the last value of a field counts.
-            known.extend_from_slice(content);
+            record.extend_from_slice(content);
         }
         journal = rest;
     }
@@ -383,16 +384,16 @@ fn read_format_1(dir: &Path) -> ById {
 }
 
 fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
-    write_aside(path, content).map(drop).map_err(io_error(path))
+    write_atomically(path, content).map(drop).map_err(io_error(path))
 }
 
 /// Puts a new file in the place of another, and leaves it open.
-fn write_aside(path: &Path, content: &[u8]) -> io::Result<File> {
-    let mut aside = path.as_os_str().to_owned();
-    aside.push(".tmp");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+fn write_atomically(path: &Path, content: &[u8]) -> io::Result<File> {
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".tmp");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
     file.write_all(content)?;
-    fs::rename(&aside, path)?;
+    fs::rename(&temp_path, path)?;
     Ok(file)
 }
 
@@ -458,14 +459,14 @@ mod tests {
         assert!(matches!(Records::open(dir.path()), Err(StateError::Locked(_))));
         drop(records);
         let records = Records::open(dir.path()).unwrap();
-        assert_eq!(records.sandboxes(), [sandbox("a", false)]);
-        assert_eq!(records.containers(), [container]);
-        let file = second_name(&records.files_dir("a"), 1);
+        assert_eq!(records.take_sandboxes(), [sandbox("a", false)]);
+        assert_eq!(records.take_containers(), [container]);
+        let file = mount_link_path(&records.files_dir("a"), 1);
         fs::write(&file, "").unwrap();
         records.remove_container("a", 2);
         assert!(!file.exists());
         records.release();
-        assert!(Records::open(dir.path()).unwrap().containers().is_empty());
+        assert!(Records::open(dir.path()).unwrap().take_containers().is_empty());
     }
 
     #[test]
@@ -473,16 +474,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let records = Records::open(dir.path()).unwrap();
         let record = |id: &str| ContainerRecord { id: id.to_owned(), ..Default::default() };
-        let made = ContainerRecord { image_ref: "image".to_owned(), created_at: 1, ..record("a") };
-        records.put_container(&made).unwrap();
+        let created = ContainerRecord { image_ref: "image".to_owned(), created_at: 1, ..record("a") };
+        records.put_container(&created).unwrap();
         for id in ["a", "unknown"] {
-            records.add_to_container(&ContainerRecord { started_at: 2, ..record(id) }).unwrap();
+            records.patch_container(&ContainerRecord { started_at: 2, ..record(id) }).unwrap();
         }
         drop(records);
-        let started = ContainerRecord { started_at: 2, ..made };
+        let started = ContainerRecord { started_at: 2, ..created };
         // At the second time from the journal that the first has written anew.
         for _ in 0..2 {
-            assert_eq!(Records::open(dir.path()).unwrap().containers(), std::slice::from_ref(&started));
+            assert_eq!(Records::open(dir.path()).unwrap().take_containers(), std::slice::from_ref(&started));
         }
     }
 
@@ -499,10 +500,10 @@ mod tests {
         for length in whole.len()..both.len() {
             fs::write(&path, &both[..length]).unwrap();
             let records = Records::open(dir.path()).unwrap();
-            assert_eq!(records.sandboxes(), [sandbox("a", true)], "{length} bytes");
+            assert_eq!(records.take_sandboxes(), [sandbox("a", true)], "{length} bytes");
             records.put_sandbox(&sandbox("c", true)).unwrap();
             drop(records);
-            assert_eq!(Records::open(dir.path()).unwrap().sandboxes().len(), 2);
+            assert_eq!(Records::open(dir.path()).unwrap().take_sandboxes().len(), 2);
         }
     }
 
@@ -518,7 +519,7 @@ mod tests {
         }
         assert!(fs::metadata(dir.path().join(JOURNAL)).unwrap().len() <= JOURNAL_BYTES_MAX + (1 << 20) + 100);
         drop(records);
-        assert_eq!(Records::open(dir.path()).unwrap().sandboxes(), [record]);
+        assert_eq!(Records::open(dir.path()).unwrap().take_sandboxes(), [record]);
     }
 
     #[test]
@@ -537,7 +538,7 @@ mod tests {
         let bytes = b"CRC1\x0a\x02id\x12\x05\x0a\x03\x0a\x01p\x20\x07\x28\x01\x32\x0810.0.0.1";
         fs::write(dir.path().join("sandboxes/id"), bytes).unwrap();
         for _ in 0..2 {
-            let record = Records::open(dir.path()).unwrap().sandboxes().remove(0);
+            let record = Records::open(dir.path()).unwrap().take_sandboxes().remove(0);
             assert_eq!((record.id.as_str(), record.created_at, record.ready), ("id", 7, true));
             assert_eq!(record.ip, "10.0.0.1");
             assert_eq!(record.config.unwrap().metadata.unwrap().name, "p");
@@ -549,7 +550,7 @@ mod tests {
     #[test]
     fn a_journal_of_format_2_is_read() {
         let journal = b"\x06\0\0\0\xe9\x32\xdd\xeb\x01\x0a\x01a\x28\x01";
-        let found: Vec<_> = newest(journal).into_keys().collect();
+        let found: Vec<_> = replay(journal).into_keys().collect();
         assert_eq!(found, [(RecordType::Sandbox, "a".to_owned())]);
     }
 
@@ -558,7 +559,7 @@ mod tests {
     fn a_journal_of_format_3_is_read() {
         let journal =
             b"\x04\0\0\0\xce\xf2\x74\xa5\x02\x0a\x01a\x06\0\0\0\x14\x33\x87\xa3\x05\x0a\x01a\x38\x02";
-        let found: Vec<_> = newest(journal).into_values().collect();
+        let found: Vec<_> = replay(journal).into_values().collect();
         let record = ContainerRecord::decode(&found[0][..]).unwrap();
         assert_eq!((found.len(), record.id.as_str(), record.started_at), (1, "a", 2));
     }

@@ -35,7 +35,7 @@ pub(crate) fn compiler() -> Option<&'static dyn RemoteCompiler> {
 }
 
 /// What a machine asks for: `coracle-code-4+aarch64.lse.fp16`. wasmtime checks its own version when it loads the code.
-pub(crate) fn name_of(target: &Target) -> String {
+pub(crate) fn target_name(target: &Target) -> String {
     format!("{}+{}", engine::FORMAT, target.processor)
 }
 
@@ -52,7 +52,7 @@ impl ForeignTarget {
         let Some((engine::FORMAT, processor)) = name.split_once('+') else {
             return Err(format!("this master makes {}, not {name}", engine::FORMAT));
         };
-        let engine = engine::to_compile_for(processor).and_then(|config| Engine::new(&config));
+        let engine = engine::cross_compile_config(processor).and_then(|config| Engine::new(&config));
         let engine = engine.map_err(|error| format!("no compiler for {processor}: {error:#}"))?;
         Ok(Self(engine::target_of(&engine, processor.to_owned())))
     }
@@ -68,7 +68,7 @@ impl ForeignTarget {
     /// # Errors
     /// What the compiler says, or that the module takes too much.
     pub async fn compile(&self, wasm: &[u8]) -> Result<Vec<u8>, String> {
-        if !compiler::has_children() {
+        if !compiler::is_available() {
             return Err("this program starts no compilers".to_owned());
         }
         compiler::compile(wasm, Some(&self.0.processor)).await
@@ -85,7 +85,7 @@ mod tests {
         for (processor, machine) in
             [("x86_64.sse42.avx.avx2.avx512", [62, 0]), ("aarch64.lse.paca.fp16", [183, 0])]
         {
-            let engine = Engine::new(&engine::to_compile_for(processor).unwrap()).unwrap();
+            let engine = Engine::new(&engine::cross_compile_config(processor).unwrap()).unwrap();
             assert_eq!(engine.precompile_module(b"\0asm\x01\0\0\0").unwrap()[18..20], machine);
         }
     }

@@ -18,13 +18,13 @@ use crate::host::{Host, HostError};
 use crate::node::Node;
 use crate::record::{Records, StateError};
 use crate::service::Cri;
-use crate::streaming::Streaming;
+use crate::streaming::StreamingServer;
 
 /// How long guests may take to be gone when the runtime stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long clients may take to close their connections then.
-const HANG_UP_TIMEOUT: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Where a runtime serves and keeps its state.
 #[derive(Debug, Clone)]
@@ -81,7 +81,7 @@ impl Service {
         let cri = Arc::new(Cri {
             node: Node::new(host, images.into(), fabric.clone(), records, config.allow_privileged),
             state_dir: config.state_dir,
-            streaming: Streaming::new(stop.clone()),
+            streaming: StreamingServer::new(stop.clone()),
             shutdown: stop.clone(),
         });
         let runtime = RuntimeServiceServer::from_arc(Arc::clone(&cri))
@@ -113,22 +113,22 @@ impl Service {
     async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
         let stop = self.stop;
         // However this ends, streams do too: clients in this process would follow theirs for ever.
-        let _end = stop.clone().drop_guard();
+        let _stop_guard = stop.clone().drop_guard();
         let incoming = coracle_cri::bind(&self.socket).await?;
-        let ending = stop.clone();
+        let stop_streams = stop.clone();
         let serving =
             Server::builder().add_routes(self.routes).serve_with_incoming_shutdown(incoming, async move {
                 shutdown.cancelled().await;
-                ending.cancel();
+                stop_streams.cancel();
             });
         // Clients that do not hang up when told are not waited for.
-        let patience = async {
+        let drain_deadline = async {
             stop.cancelled().await;
-            tokio::time::sleep(HANG_UP_TIMEOUT).await;
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
         };
         let served = tokio::select! {
             served = serving => served.map_err(Error::from),
-            () = patience => Ok(()),
+            () = drain_deadline => Ok(()),
         };
         self.cri.node.shut_down(SHUTDOWN_TIMEOUT).await;
         served

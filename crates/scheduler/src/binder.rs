@@ -51,7 +51,7 @@ pub(crate) enum BindError {
     #[error("the pod is gone")]
     Gone,
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     #[error("no answer within {} s", WRITE_TIMEOUT.as_secs())]
     TimedOut,
     #[error("{0}")]
@@ -67,22 +67,22 @@ impl Binder {
     }
 
     /// Whether another binding may start.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         let waiting = self.waiting.load(Ordering::Relaxed);
         waiting < WAITING_MAX && self.tasks.len().saturating_sub(waiting) < BINDINGS_MAX
     }
 
     /// Starts to carry out the actions that bind a pod.
     pub(crate) fn start(&mut self, pod: Arc<PodInfo>, node: Arc<str>, actions: Vec<Action>) {
-        let work = BindingTask {
+        let task = BindingTask {
             client: self.client.clone(),
             claims: self.claims.clone(),
             waiting: Arc::clone(&self.waiting),
             selected: Vec::new(),
-            seen_from: 0,
+            revision_min: 0,
         };
         self.tasks.spawn(async move {
-            let result = work.carry_out(actions).await;
+            let result = task.execute(actions).await;
             Outcome { pod, node, result }
         });
     }
@@ -95,7 +95,7 @@ impl Binder {
         for victim in victims {
             let (client, message) = (self.client.clone(), message.clone());
             tokio::spawn(async move {
-                if let Err(error) = limited(end(client, &victim, message, now)).await {
+                if let Err(error) = with_timeout(delete_victim(client, &victim, message, now)).await {
                     // The pod that wanted the room is tried again, and finds whom it finds then.
                     warn!(pod = victim.name(), %error, "a less important pod stays");
                 }
@@ -133,20 +133,20 @@ struct BindingTask {
     /// Claims whose provisioners were told the node.
     selected: Vec<String>,
     /// The resourceVersion of the last of them: what is older says nothing.
-    seen_from: u64,
+    revision_min: u64,
 }
 
 /// Counts a pod that waits for its volumes, for as long as it lives.
-struct Waiting(Arc<AtomicUsize>);
+struct WaitingGuard(Arc<AtomicUsize>);
 
-impl Drop for Waiting {
+impl Drop for WaitingGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl BindingTask {
-    async fn carry_out(mut self, actions: Vec<Action>) -> Result<(), BindError> {
+    async fn execute(mut self, actions: Vec<Action>) -> Result<(), BindError> {
         for action in actions {
             match action {
                 Action::Bind { namespace, name, uid, node } => {
@@ -154,35 +154,37 @@ impl BindingTask {
                     let binding = binding(namespace, &name, uid, node);
                     let params = PostParams::default();
                     let written = pods.create_subresource("binding", &name, &params, &binding);
-                    let _: Value = limited(written).await?.map_err(classify)?;
+                    let _: Value = with_timeout(written).await?.map_err(classify)?;
                 }
-                Action::PromiseVolume { name, volume } => {
+                Action::PreBindVolume { name, volume } => {
                     let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
                     let volume =
                         serde_json::from_value(volume).map_err(|e| BindError::Volumes(e.to_string()))?;
                     let params = PostParams::default();
-                    limited(volumes.replace(&name, &params, &volume))
+                    with_timeout(volumes.replace(&name, &params, &volume))
                         .await?
-                        .map_err(|e| about_volumes(&e))?;
+                        .map_err(|e| volume_error(&e))?;
                 }
                 Action::SelectNode { namespace, claim, uid, node } => {
                     let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &namespace);
                     let patch = json!({ "metadata": { "uid": uid, "annotations": { SELECTED_NODE: node } } });
                     let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
-                    let told = limited(claims.patch(&claim, &params, &patch))
+                    let patched = with_timeout(claims.patch(&claim, &params, &patch))
                         .await?
-                        .map_err(|e| about_volumes(&e))?;
+                        .map_err(|e| volume_error(&e))?;
                     self.selected.push(claim);
-                    let version = told.metadata.resource_version;
+                    let version = patched.metadata.resource_version;
                     let version = version.and_then(|version| version.parse().ok()).unwrap_or(0);
-                    self.seen_from = self.seen_from.max(version);
+                    self.revision_min = self.revision_min.max(version);
                 }
                 Action::AwaitClaims { namespace, claims } => {
                     self.waiting.fetch_add(1, Ordering::Relaxed);
-                    let _counted = Waiting(Arc::clone(&self.waiting));
-                    let done = tokio::time::timeout(VOLUMES_TIMEOUT, self.volumes(&namespace, &claims)).await;
-                    let late = || format!("no volumes within {} s", VOLUMES_TIMEOUT.as_secs());
-                    done.unwrap_or_else(|_| Err(BindError::Volumes(late())))?;
+                    let _counted = WaitingGuard(Arc::clone(&self.waiting));
+                    let done =
+                        tokio::time::timeout(VOLUMES_TIMEOUT, self.wait_for_claims(&namespace, &claims))
+                            .await;
+                    let timed_out = || format!("no volumes within {} s", VOLUMES_TIMEOUT.as_secs());
+                    done.unwrap_or_else(|_| Err(BindError::Volumes(timed_out())))?;
                 }
             }
         }
@@ -190,12 +192,12 @@ impl BindingTask {
     }
 
     /// Waits until all claims have their volumes, or one gave its node up.
-    async fn volumes(&self, namespace: &str, claims: &[String]) -> Result<(), BindError> {
+    async fn wait_for_claims(&self, namespace: &str, claims: &[String]) -> Result<(), BindError> {
         let mut revision = self.claims.revision();
         loop {
-            let known = *revision.borrow_and_update();
+            let observed = *revision.borrow_and_update();
             let mut missing = false;
-            for name in claims.iter().filter(|_| known >= self.seen_from) {
+            for name in claims.iter().filter(|_| observed >= self.revision_min) {
                 let Some(claim) = self.claims.get(Some(namespace), name) else {
                     return Err(BindError::Volumes(format!("persistentvolumeclaim \"{name}\" is gone")));
                 };
@@ -207,7 +209,7 @@ impl BindingTask {
                     return Err(BindError::Volumes(format!("provisioning failed for PVC \"{name}\"")));
                 }
             }
-            if known >= self.seen_from && !missing {
+            if observed >= self.revision_min && !missing {
                 return Ok(());
             }
             if revision.changed().await.is_err() {
@@ -218,7 +220,7 @@ impl BindingTask {
 }
 
 /// Tells a pod that it is to go, and deletes it with its own grace.
-async fn end(client: kube::Client, pod: &PodInfo, message: String, now: Timestamp) {
+async fn delete_victim(client: kube::Client, pod: &PodInfo, message: String, now: Timestamp) {
     let pods: Api<Pod> = Api::namespaced(client, pod.namespace());
     let uid = &pod.pod.metadata.uid;
     let condition = json!({
@@ -226,21 +228,21 @@ async fn end(client: kube::Client, pod: &PodInfo, message: String, now: Timestam
         "lastTransitionTime": coracle_api::time::seconds(now),
     });
     let patch = json!({ "metadata": { "uid": uid }, "status": { "conditions": [condition] } });
-    let told = pods.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await;
+    let patched = pods.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await;
     let preconditions = Some(Preconditions { uid: uid.clone(), resource_version: None });
     let params = DeleteParams { preconditions, ..DeleteParams::default() };
     let deleted = pods.delete(pod.name(), &params).await;
-    for error in [told.err(), deleted.err()].into_iter().flatten() {
+    for error in [patched.err(), deleted.err()].into_iter().flatten() {
         debug!(pod = pod.name(), %error, "preemption");
     }
 }
 
 /// One write, within its time.
-async fn limited<T>(answer: impl Future<Output = T>) -> Result<T, BindError> {
-    tokio::time::timeout(WRITE_TIMEOUT, answer).await.map_err(|_| BindError::TimedOut)
+async fn with_timeout<T>(response: impl Future<Output = T>) -> Result<T, BindError> {
+    tokio::time::timeout(WRITE_TIMEOUT, response).await.map_err(|_| BindError::TimedOut)
 }
 
-fn about_volumes(error: &kube::Error) -> BindError {
+fn volume_error(error: &kube::Error) -> BindError {
     match error {
         kube::Error::Api(status) => BindError::Volumes(status.message.clone()),
         other => BindError::Volumes(other.to_string()),
@@ -266,7 +268,7 @@ fn binding(namespace: String, name: &str, uid: Option<String>, node: String) -> 
 fn classify(error: kube::Error) -> BindError {
     match error {
         kube::Error::Api(status) if status.code == 404 => BindError::Gone,
-        kube::Error::Api(status) => BindError::Refused(status.message),
+        kube::Error::Api(status) => BindError::Rejected(status.message),
         other => BindError::Failed(Box::new(other)),
     }
 }

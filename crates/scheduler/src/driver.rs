@@ -35,16 +35,16 @@ pub(crate) struct Scheduler {
     reporter: Reporter,
     budgets: Informer<PodDisruptionBudget>,
     /// Where the next cycle of a large cluster begins.
-    turn: usize,
+    next_start_index: usize,
     /// The origin of the queue's time.
     started: Instant,
 }
 
 /// The informers have been shut down.
-struct Ended;
+struct InformersEnded;
 
 /// Something that the loop slept for.
-enum Woken {
+enum Wakeup {
     Pod(Change<Pod>),
     Node(Change<Node>),
     Claim(Change<PersistentVolumeClaim>),
@@ -121,7 +121,7 @@ impl Scheduler {
             binder,
             reporter,
             budgets: informers.get(),
-            turn: 0,
+            next_start_index: 0,
             started: Instant::now(),
         }
     }
@@ -132,10 +132,10 @@ impl Scheduler {
         loop {
             self.apply_changes(&mut changes);
             while let Some(outcome) = self.binder.try_next() {
-                self.bound(outcome);
+                self.finish_binding(outcome);
             }
-            self.expire(&sources.pods);
-            self.decide_some();
+            self.expire_assumed(&sources.pods);
+            self.schedule_batch();
             if self.has_work() {
                 tokio::task::yield_now().await;
             } else if self.sleep(&mut changes).await.is_err() {
@@ -171,30 +171,30 @@ impl Scheduler {
     }
 
     fn has_work(&self) -> bool {
-        self.binder.has_room() && self.queue.is_ready(self.now())
+        self.binder.has_capacity() && self.queue.is_ready(self.now())
     }
 
-    async fn sleep(&mut self, changes: &mut Changes) -> Result<(), Ended> {
-        let queue = self.queue.next_deadline().filter(|_| self.binder.has_room());
+    async fn sleep(&mut self, changes: &mut Changes) -> Result<(), InformersEnded> {
+        let queue = self.queue.next_deadline().filter(|_| self.binder.has_capacity());
         let deadline = [queue, self.cluster.next_deadline()].into_iter().flatten().min();
         let deadline = deadline.map(|due| tokio::time::Instant::from_std(self.started + due));
-        let woken = tokio::select! {
-            change = changes.pods.next() => Woken::Pod(change.ok_or(Ended)?),
-            change = changes.nodes.next() => Woken::Node(change.ok_or(Ended)?),
-            change = changes.claims.next() => Woken::Claim(change.ok_or(Ended)?),
-            change = changes.volumes.next() => Woken::Volume(change.ok_or(Ended)?),
-            change = changes.classes.next() => Woken::Class(change.ok_or(Ended)?),
-            outcome = self.binder.next() => Woken::Bound(outcome),
-            () = sleep_until(deadline) => Woken::Deadline,
+        let wakeup = tokio::select! {
+            change = changes.pods.next() => Wakeup::Pod(change.ok_or(InformersEnded)?),
+            change = changes.nodes.next() => Wakeup::Node(change.ok_or(InformersEnded)?),
+            change = changes.claims.next() => Wakeup::Claim(change.ok_or(InformersEnded)?),
+            change = changes.volumes.next() => Wakeup::Volume(change.ok_or(InformersEnded)?),
+            change = changes.classes.next() => Wakeup::Class(change.ok_or(InformersEnded)?),
+            outcome = self.binder.next() => Wakeup::Bound(outcome),
+            () = sleep_until(deadline) => Wakeup::Deadline,
         };
-        match woken {
-            Woken::Pod(change) => self.pod_changed(&change),
-            Woken::Node(change) => self.node_changed(&change),
-            Woken::Claim(change) => self.claim_changed(&change),
-            Woken::Volume(change) => self.volume_changed(&change),
-            Woken::Class(change) => self.class_changed(&change),
-            Woken::Bound(outcome) => self.bound(outcome),
-            Woken::Deadline => {}
+        match wakeup {
+            Wakeup::Pod(change) => self.pod_changed(&change),
+            Wakeup::Node(change) => self.node_changed(&change),
+            Wakeup::Claim(change) => self.claim_changed(&change),
+            Wakeup::Volume(change) => self.volume_changed(&change),
+            Wakeup::Class(change) => self.class_changed(&change),
+            Wakeup::Bound(outcome) => self.finish_binding(outcome),
+            Wakeup::Deadline => {}
         }
         Ok(())
     }
@@ -258,8 +258,8 @@ impl Scheduler {
     /// Records what became of a pod.
     pub(crate) fn pod_changed(&mut self, change: &Change<Pod>) {
         match change {
-            Change::Deleted(pod) => self.gone(&uid(pod)),
-            Change::Added(pod) => self.pod_is(pod),
+            Change::Deleted(pod) => self.remove_pod(&uid(pod)),
+            Change::Added(pod) => self.upsert_pod(pod),
             Change::Updated { old, new } => {
                 // Most changes of a running pod are of its status.
                 let placed = node_name(new).is_some() && node_name(old) == node_name(new);
@@ -270,42 +270,42 @@ impl Scheduler {
                     && was.deletion_timestamp.is_some() == is.deletion_timestamp.is_some()
                     && is_terminal(old) == is_terminal(new);
                 if !same {
-                    self.pod_is(new);
+                    self.upsert_pod(new);
                 }
             }
         }
     }
 
-    fn pod_is(&mut self, pod: &Arc<Pod>) {
+    fn upsert_pod(&mut self, pod: &Arc<Pod>) {
         if is_terminal(pod) {
-            return self.gone(&uid(pod));
+            return self.remove_pod(&uid(pod));
         }
         let info = Arc::new(PodInfo::new(Arc::clone(pod)));
         if info.node_name().is_some() {
             self.queue.remove(&info.uid);
             match self.cluster.set_pod(Arc::clone(&info)) {
-                Some(known)
-                    if known.requests == info.requests
-                        && known.pod.metadata.labels == info.pod.metadata.labels => {}
-                Some(known) => {
-                    self.pod_left(&known);
-                    self.pod_came(&info);
+                Some(cached)
+                    if cached.requests == info.requests
+                        && cached.pod.metadata.labels == info.pod.metadata.labels => {}
+                Some(cached) => {
+                    self.assigned_pod_removed(&cached);
+                    self.assigned_pod_added(&info);
                 }
-                None => self.pod_came(&info),
+                None => self.assigned_pod_added(&info),
             }
-        } else if self.is_mine(&info) {
-            self.wait_for_node(info);
+        } else if self.is_responsible_for(&info) {
+            self.enqueue(info);
         } else {
             self.queue.remove(&info.uid);
         }
     }
 
-    fn is_mine(&self, info: &PodInfo) -> bool {
-        let wanted = info.spec().and_then(|spec| spec.scheduler_name.as_deref());
-        wanted.unwrap_or(DEFAULT_NAME) == self.name && info.pod.metadata.deletion_timestamp.is_none()
+    fn is_responsible_for(&self, info: &PodInfo) -> bool {
+        let requested = info.spec().and_then(|spec| spec.scheduler_name.as_deref());
+        requested.unwrap_or(DEFAULT_NAME) == self.name && info.pod.metadata.deletion_timestamp.is_none()
     }
 
-    fn wait_for_node(&mut self, info: Arc<PodInfo>) {
+    fn enqueue(&mut self, info: Arc<PodInfo>) {
         // Bound, only the informer does not know yet.
         if self.cluster.has_pod(&info.uid) && !self.queue.contains(&info.uid) {
             return;
@@ -316,58 +316,58 @@ impl Scheduler {
         }
     }
 
-    fn gone(&mut self, uid: &Uid) {
-        self.cluster.withdraw(uid);
+    fn remove_pod(&mut self, uid: &Uid) {
+        self.cluster.remove_nomination(uid);
         self.queue.remove(uid);
         if let Some(info) = self.cluster.remove_pod(uid) {
-            self.pod_left(&info);
+            self.assigned_pod_removed(&info);
         }
     }
 
-    fn pod_came(&mut self, info: &PodInfo) {
+    fn assigned_pod_added(&mut self, info: &PodInfo) {
         let now = self.now();
-        self.queue.on_event(&self.framework, &ClusterEvent::PodCame(info), now);
+        self.queue.on_event(&self.framework, &ClusterEvent::PodAssigned(info), now);
     }
 
-    fn pod_left(&mut self, info: &PodInfo) {
+    fn assigned_pod_removed(&mut self, info: &PodInfo) {
         let now = self.now();
         self.queue.on_event(&self.framework, &ClusterEvent::PodLeft(info), now);
     }
 
     /// Bindings that were written and never seen: whether they took is not known, so the pods
     /// are looked up and, if they still wait, put back.
-    fn expire(&mut self, pods: &Informer<Pod>) {
+    fn expire_assumed(&mut self, pods: &Informer<Pod>) {
         let now = self.now();
         for info in self.cluster.expire(now) {
             warn!(pod = info.name(), namespace = info.namespace(), "a binding was never confirmed");
-            self.pod_left(&info);
+            self.assigned_pod_removed(&info);
             if let Some(pod) = pods.get(Some(info.namespace()), info.name()) {
-                self.pod_is(&pod);
+                self.upsert_pod(&pod);
             }
         }
     }
 
     /// Decides for a batch of pods.
-    pub(crate) fn decide_some(&mut self) {
+    pub(crate) fn schedule_batch(&mut self) {
         for _ in 0..BATCH {
-            if !self.binder.has_room() {
+            if !self.binder.has_capacity() {
                 return;
             }
             let now = self.now();
             let Some(attempt) = self.queue.pop(&self.framework, now) else { return };
-            self.decide(&attempt);
+            self.schedule_one(&attempt);
         }
     }
 
-    fn decide(&mut self, attempt: &Attempt) {
+    fn schedule_one(&mut self, attempt: &Attempt) {
         let pod = &attempt.pod;
         let tie = rand::random();
-        match schedule(&self.framework, &self.cluster, pod, &mut self.turn, tie) {
-            Ok(placement) => self.assign(pod, placement),
+        match schedule(&self.framework, &self.cluster, pod, &mut self.next_start_index, tie) {
+            Ok(placement) => self.assume_and_bind(pod, placement),
             Err(mut failure) => {
                 let now = self.now();
                 self.queue.unschedulable(&pod.uid, failure.rejected_by(), now);
-                let nominated = self.make_room(pod, &mut failure);
+                let nominated = self.preempt(pod, &mut failure);
                 let why = failure.to_string();
                 debug!(pod = pod.name(), attempt = attempt.number, why, "no node");
                 self.reporter.unschedulable(pod, &why, nominated.as_deref());
@@ -376,7 +376,7 @@ impl Scheduler {
     }
 
     /// Has less important pods leave a node for this one; the node, where that helps.
-    fn make_room(&mut self, pod: &Arc<PodInfo>, failure: &mut Failure) -> Option<Arc<str>> {
+    fn preempt(&mut self, pod: &Arc<PodInfo>, failure: &mut Failure) -> Option<Arc<str>> {
         let Failure::Unfit(unfit) = failure else { return None };
         let budgets = self.budgets.list();
         let Nomination { node, victims } =
@@ -390,7 +390,7 @@ impl Scheduler {
         Some(node)
     }
 
-    fn assign(&mut self, pod: &Arc<PodInfo>, placement: Placement) {
+    fn assume_and_bind(&mut self, pod: &Arc<PodInfo>, placement: Placement) {
         let Placement { node, state, .. } = placement;
         let actions = self.framework.binding(&state, pod, &node);
         // It shares the cluster's counts, which would be copied for the change.
@@ -401,7 +401,7 @@ impl Scheduler {
     }
 
     /// Records what became of a binding.
-    pub(crate) fn bound(&mut self, outcome: Outcome) {
+    pub(crate) fn finish_binding(&mut self, outcome: Outcome) {
         let Outcome { pod, node, result } = outcome;
         let now = self.now();
         self.cluster.storage_mut().forget_assumed(&pod.uid);
@@ -409,13 +409,13 @@ impl Scheduler {
             Ok(()) => {
                 self.queue.remove(&pod.uid);
                 self.cluster.binding_written(&pod.uid, now);
-                self.pod_came(&pod);
+                self.assigned_pod_added(&pod);
                 self.reporter.scheduled(&pod, &node);
             }
             Err(error) => {
                 debug!(pod = pod.name(), %node, %error, "binding failed");
                 if self.cluster.forget(&pod.uid) {
-                    self.pod_left(&pod);
+                    self.assigned_pod_removed(&pod);
                 }
                 if matches!(error, BindError::Gone) {
                     return self.queue.remove(&pod.uid);

@@ -52,9 +52,9 @@ impl Reporter {
     }
 
     /// `nominated` is the node where others make room for it.
-    pub(crate) fn unschedulable(&self, pod: &PodInfo, why: &str, nominated: Option<&str>) {
-        self.recorder.event(&reference(&pod.pod), Type::Warning, "FailedScheduling", why);
-        self.condition(pod, UNSCHEDULABLE, why, nominated);
+    pub(crate) fn unschedulable(&self, pod: &PodInfo, message: &str, nominated: Option<&str>) {
+        self.recorder.event(&reference(&pod.pod), Type::Warning, "FailedScheduling", message);
+        self.condition(pod, UNSCHEDULABLE, message, nominated);
     }
 
     pub(crate) fn preempted(&self, victim: &PodInfo, by: &PodInfo, node: &str) {
@@ -62,9 +62,9 @@ impl Reporter {
         self.recorder.event(&reference(&victim.pod), Type::Normal, "Preempted", &message);
     }
 
-    pub(crate) fn failed(&self, pod: &PodInfo, why: &str) {
-        self.recorder.event(&reference(&pod.pod), Type::Warning, "FailedScheduling", why);
-        self.condition(pod, SCHEDULER_ERROR, why, None);
+    pub(crate) fn failed(&self, pod: &PodInfo, message: &str) {
+        self.recorder.event(&reference(&pod.pod), Type::Warning, "FailedScheduling", message);
+        self.condition(pod, SCHEDULER_ERROR, message, None);
     }
 
     pub(crate) fn gated(&self, pod: &PodInfo) {
@@ -73,9 +73,9 @@ impl Reporter {
 
     fn condition(&self, pod: &PodInfo, reason: &str, message: &str, nominated: Option<&str>) {
         let patch = not_scheduled(&pod.pod, reason, message, self.now());
-        let known = pod.pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
+        let current = pod.pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
         let Some(mut patch) =
-            patch.or_else(|| (nominated.is_some() && nominated != known).then(|| json!({})))
+            patch.or_else(|| (nominated.is_some() && nominated != current).then(|| json!({})))
         else {
             return;
         };

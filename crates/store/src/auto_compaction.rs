@@ -7,12 +7,12 @@ use std::{collections::VecDeque, time::Duration};
 /// interval).
 const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
 /// Revisions are noted this many times per period, or per hour if the period is longer.
-const NOTES_PER_PERIOD: u32 = 10;
+const SAMPLES_PER_PERIOD: u32 = 10;
 /// Longest time between two compactions of a store that keeps a period.
 const PERIOD_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
 /// Most notes that are kept: with a period so long that there would be more, they are taken
 /// less often.
-const NOTES_MAX: usize = 10_000;
+const SAMPLES_MAX: usize = 10_000;
 
 /// When history is forgotten without being asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,13 +28,13 @@ pub enum AutoCompaction {
 pub(crate) struct AutoCompactor {
     mode: AutoCompaction,
     /// Time and newest revision then, oldest first.
-    notes: VecDeque<(Duration, i64)>,
+    samples: VecDeque<(Duration, i64)>,
     last_compaction: Option<Duration>,
 }
 
 impl AutoCompactor {
     pub(crate) fn new(mode: AutoCompaction) -> Self {
-        Self { mode, notes: VecDeque::new(), last_compaction: None }
+        Self { mode, samples: VecDeque::new(), last_compaction: None }
     }
 
     /// How long to wait between two looks.
@@ -42,9 +42,9 @@ impl AutoCompactor {
         match self.mode {
             AutoCompaction::Revisions(_) => REVISIONS_INTERVAL,
             AutoCompaction::Period(period) => {
-                let note = period.min(PERIOD_INTERVAL_MAX) / NOTES_PER_PERIOD;
-                let fewest = period / NOTES_MAX as u32;
-                note.max(fewest).max(Duration::from_millis(10))
+                let interval = period.min(PERIOD_INTERVAL_MAX) / SAMPLES_PER_PERIOD;
+                let interval_min = period / SAMPLES_MAX as u32;
+                interval.max(interval_min).max(Duration::from_millis(10))
             }
         }
     }
@@ -53,19 +53,19 @@ impl AutoCompactor {
     pub(crate) fn observe(&mut self, now: Duration, revision: i64) -> Option<i64> {
         match self.mode {
             AutoCompaction::Revisions(keep) => (revision > keep).then(|| revision - keep.max(0)),
-            AutoCompaction::Period(period) => self.look_back(now, revision, period),
+            AutoCompaction::Period(period) => self.observe_periodic(now, revision, period),
         }
     }
 
-    fn look_back(&mut self, now: Duration, revision: i64, period: Duration) -> Option<i64> {
-        self.notes.push_back((now, revision));
+    fn observe_periodic(&mut self, now: Duration, revision: i64, period: Duration) -> Option<i64> {
+        self.samples.push_back((now, revision));
         let due = self.last_compaction.is_none_or(|last| now >= last + period.min(PERIOD_INTERVAL_MAX));
         let horizon = now.checked_sub(period)?;
         if !due {
             return None;
         }
         let mut target = None;
-        while let Some((_, revision)) = self.notes.pop_front_if(|(at, _)| *at <= horizon) {
+        while let Some((_, revision)) = self.samples.pop_front_if(|(at, _)| *at <= horizon) {
             target = Some(revision);
         }
         if target.is_some() {
@@ -103,7 +103,7 @@ mod tests {
             }
             assert_eq!(compactions[0].0, first * HOUR);
             assert_eq!(compactions[1].0 - compactions[0].0, between * HOUR);
-            assert!(compactor.notes.len() as u64 <= (hours + 1) * HOUR / step + 1);
+            assert!(compactor.samples.len() as u64 <= (hours + 1) * HOUR / step + 1);
         }
     }
 }

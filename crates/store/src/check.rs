@@ -45,9 +45,9 @@ pub(crate) fn txn(request: &TxnRequest) -> Result<(), Error> {
 }
 
 /// `room` shrinks with each level of nesting, which bounds both depth and total.
-fn txn_ops(request: &TxnRequest, room: usize) -> Result<(), Error> {
+fn txn_ops(request: &TxnRequest, budget: usize) -> Result<(), Error> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let room = room.checked_sub(ops).ok_or(Error::TooManyOps)?;
+    let budget = budget.checked_sub(ops).ok_or(Error::TooManyOps)?;
     for compare in &request.compare {
         key_range(&compare.range)?;
     }
@@ -57,7 +57,7 @@ fn txn_ops(request: &TxnRequest, room: usize) -> Result<(), Error> {
             Op::Put(write) => put(write)?,
             Op::Delete(delete) => key_range(&delete.range)?,
             // An empty nested transaction costs room too, or nesting would have no bound.
-            Op::Txn(nested) => txn_ops(nested, room.checked_sub(1).ok_or(Error::TooManyOps)?)?,
+            Op::Txn(nested) => txn_ops(nested, budget.checked_sub(1).ok_or(Error::TooManyOps)?)?,
         }
     }
     Ok(())
@@ -81,12 +81,12 @@ fn put(put: &PutRequest) -> Result<(), Error> {
 
 /// Keys put and ranges deleted on one branch.
 #[derive(Default)]
-struct Touched {
+struct WriteSet {
     puts: BTreeSet<Bytes>,
     deletes: Vec<KeyRange>,
 }
 
-impl Touched {
+impl WriteSet {
     fn deletes_key(&self, key: &Bytes) -> bool {
         self.deletes.iter().any(|range| range.contains(key))
     }
@@ -95,8 +95,8 @@ impl Touched {
 /// A key may be put once per branch, and not where the same branch deletes: one revision
 /// holds one change per key. The two branches of a nested transaction never both run, so
 /// between them the same key is fine.
-fn duplicates(ops: &[Op]) -> Result<Touched, Error> {
-    let mut touched = Touched::default();
+fn duplicates(ops: &[Op]) -> Result<WriteSet, Error> {
+    let mut touched = WriteSet::default();
     for op in ops {
         if let Op::Delete(delete) = op {
             touched.deletes.push(delete.range.clone());

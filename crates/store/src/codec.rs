@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 /// A record that cannot be decoded: damaged, or written by a newer version.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{what} cannot be decoded ({why})")]
+#[error("{what} cannot be decoded ({reason})")]
 pub(crate) struct DecodeError {
     /// Kind of record or field.
     pub(crate) what: &'static str,
     /// What is wrong with it.
-    pub(crate) why: &'static str,
+    pub(crate) reason: &'static str,
 }
 
 /// Appends an unsigned integer.
@@ -40,24 +40,24 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 /// Reads what the `put_*` functions wrote. Byte strings share the buffer.
 pub(crate) struct Reader {
     buffer: Bytes,
-    at: usize,
+    offset: usize,
     what: &'static str,
 }
 
 impl Reader {
     /// Reads `buffer`, which holds a `what`.
     pub(crate) fn new(what: &'static str, buffer: Bytes) -> Self {
-        Self { buffer, at: 0, what }
+        Self { buffer, offset: 0, what }
     }
 
     /// An error about what is being read.
-    pub(crate) fn error(&self, why: &'static str) -> DecodeError {
-        DecodeError { what: self.what, why }
+    pub(crate) fn error(&self, reason: &'static str) -> DecodeError {
+        DecodeError { what: self.what, reason }
     }
 
     pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
-        let byte = *self.buffer.get(self.at).ok_or_else(|| self.error("too short"))?;
-        self.at += 1;
+        let byte = *self.buffer.get(self.offset).ok_or_else(|| self.error("too short"))?;
+        self.offset += 1;
         Ok(byte)
     }
 
@@ -91,10 +91,10 @@ impl Reader {
 
     pub(crate) fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let length = usize::try_from(self.varint()?).map_err(|_| self.error("length too large"))?;
-        let end = self.at.checked_add(length).filter(|end| *end <= self.buffer.len());
+        let end = self.offset.checked_add(length).filter(|end| *end <= self.buffer.len());
         let end = end.ok_or_else(|| self.error("too short"))?;
-        let bytes = self.buffer.slice(self.at..end);
-        self.at = end;
+        let bytes = self.buffer.slice(self.offset..end);
+        self.offset = end;
         Ok(bytes)
     }
 
@@ -102,27 +102,27 @@ impl Reader {
     /// make the caller reserve more than the record's size.
     pub(crate) fn count(&mut self) -> Result<usize, DecodeError> {
         let n = usize::try_from(self.varint()?).map_err(|_| self.error("count too large"))?;
-        if n > self.buffer.len() - self.at {
+        if n > self.buffer.len() - self.offset {
             return Err(self.error("count beyond the end"));
         }
         Ok(n)
     }
 
     /// Checks a format byte.
-    pub(crate) fn format(&mut self, known: u8) -> Result<(), DecodeError> {
-        if self.u8()? == known { Ok(()) } else { Err(self.error("unknown format byte")) }
+    pub(crate) fn expect_format(&mut self, expected: u8) -> Result<(), DecodeError> {
+        if self.u8()? == expected { Ok(()) } else { Err(self.error("unknown format byte")) }
     }
 
     /// Everything that is left.
     pub(crate) fn rest(&mut self) -> Bytes {
-        let rest = self.buffer.slice(self.at..);
-        self.at = self.buffer.len();
+        let rest = self.buffer.slice(self.offset..);
+        self.offset = self.buffer.len();
         rest
     }
 
     /// Refuses bytes after the end.
-    pub(crate) fn end(&self) -> Result<(), DecodeError> {
-        if self.at == self.buffer.len() { Ok(()) } else { Err(self.error("bytes after the end")) }
+    pub(crate) fn expect_end(&self) -> Result<(), DecodeError> {
+        if self.offset == self.buffer.len() { Ok(()) } else { Err(self.error("bytes after the end")) }
     }
 }
 
@@ -144,7 +144,7 @@ mod tests {
         }
         assert_eq!(reader.i64().unwrap(), -5);
         assert_eq!(reader.bytes().unwrap(), "abc");
-        reader.end().unwrap();
+        reader.expect_end().unwrap();
     }
 
     #[test]

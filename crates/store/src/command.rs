@@ -170,7 +170,7 @@ impl Command {
     /// Reads what [`Self::encode`] wrote.
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match reader.u8()? {
-            1 => Self::Txn(txn(reader, NESTING_MAX)?),
+            1 => Self::Txn(decode_txn(reader, NESTING_MAX)?),
             2 => Self::LeaseGrant { id: reader.i64()?, ttl_s: reader.i64()? },
             3 => Self::LeaseRevoke { id: reader.i64()? },
             4 => {
@@ -207,17 +207,17 @@ fn put_txn(out: &mut Vec<u8>, txn: &TxnRequest) {
     }
 }
 
-fn txn(reader: &mut Reader, depth: usize) -> Result<TxnRequest, DecodeError> {
+fn decode_txn(reader: &mut Reader, depth: usize) -> Result<TxnRequest, DecodeError> {
     if depth == 0 {
         return Err(reader.error("transactions nested too deeply"));
     }
     let n = reader.count()?;
-    let compare = (0..n).map(|_| compare(reader)).collect::<Result<_, _>>()?;
+    let compare = (0..n).map(|_| decode_compare(reader)).collect::<Result<_, _>>()?;
     let mut branches = [Vec::new(), Vec::new()];
     for branch in &mut branches {
         let n = reader.count()?;
         for _ in 0..n {
-            branch.push(op(reader, depth)?);
+            branch.push(decode_op(reader, depth)?);
         }
     }
     let [success, failure] = branches;
@@ -242,7 +242,7 @@ fn put_range(out: &mut Vec<u8>, range: &KeyRange) {
     }
 }
 
-fn range(reader: &mut Reader) -> Result<KeyRange, DecodeError> {
+fn decode_range(reader: &mut Reader) -> Result<KeyRange, DecodeError> {
     Ok(match reader.u8()? {
         0 => KeyRange::Key(reader.bytes()?),
         1 => KeyRange::Range(reader.bytes()?, reader.bytes()?),
@@ -273,8 +273,8 @@ fn put_compare(out: &mut Vec<u8>, compare: &Compare) {
     put_i64(out, *number);
 }
 
-fn compare(reader: &mut Reader) -> Result<Compare, DecodeError> {
-    let range = range(reader)?;
+fn decode_compare(reader: &mut Reader) -> Result<Compare, DecodeError> {
+    let range = decode_range(reader)?;
     let result = match reader.u8()? {
         0 => CompareResult::Equal,
         1 => CompareResult::Greater,
@@ -306,12 +306,12 @@ fn flag(bit: u8, set: bool) -> u8 {
     if set { bit } else { 0 }
 }
 
-fn bounds(read: &RangeRequest) -> [i64; 4] {
+fn revision_bounds(read: &RangeRequest) -> [i64; 4] {
     [read.min_mod_revision, read.max_mod_revision, read.min_create_revision, read.max_create_revision]
 }
 
 fn is_extended(read: &RangeRequest) -> bool {
-    read.sort.is_some() || bounds(read) != [0; 4]
+    read.sort.is_some() || revision_bounds(read) != [0; 4]
 }
 
 fn txn_is_extended(txn: &TxnRequest) -> bool {
@@ -322,7 +322,7 @@ fn txn_is_extended(txn: &TxnRequest) -> bool {
     })
 }
 
-fn put_read(out: &mut Vec<u8>, read: &RangeRequest) {
+fn put_range_request(out: &mut Vec<u8>, read: &RangeRequest) {
     put_range(out, &read.range);
     put_varint(out, read.limit as u64);
     put_i64(out, read.revision);
@@ -335,7 +335,7 @@ fn put_read(out: &mut Vec<u8>, read: &RangeRequest) {
     );
     if extended {
         out.push(read.sort.map_or(0, sort_byte));
-        for bound in bounds(read) {
+        for bound in revision_bounds(read) {
             put_i64(out, bound);
         }
     }
@@ -353,7 +353,7 @@ fn sort_byte(sort: Sort) -> u8 {
     1 + target * 2 + u8::from(sort.order == SortOrder::Descend)
 }
 
-fn sort(reader: &mut Reader) -> Result<Option<Sort>, DecodeError> {
+fn decode_sort(reader: &mut Reader) -> Result<Option<Sort>, DecodeError> {
     let byte = reader.u8()?;
     let Some(n) = byte.checked_sub(1) else { return Ok(None) };
     let target = match n / 2 {
@@ -367,8 +367,8 @@ fn sort(reader: &mut Reader) -> Result<Option<Sort>, DecodeError> {
     Ok(Some(Sort { target, order: if n % 2 == 0 { SortOrder::Ascend } else { SortOrder::Descend } }))
 }
 
-fn read(reader: &mut Reader) -> Result<RangeRequest, DecodeError> {
-    let mut read = RangeRequest::new(range(reader)?);
+fn decode_range_request(reader: &mut Reader) -> Result<RangeRequest, DecodeError> {
+    let mut read = RangeRequest::new(decode_range(reader)?);
     read.limit = reader.varint()? as usize;
     read.revision = reader.i64()?;
     let flags = reader.u8()?;
@@ -376,7 +376,7 @@ fn read(reader: &mut Reader) -> Result<RangeRequest, DecodeError> {
     read.count_only = flags & COUNT_ONLY != 0;
     read.serializable = flags & SERIALIZABLE != 0;
     if flags & EXTENDED != 0 {
-        read.sort = sort(reader)?;
+        read.sort = decode_sort(reader)?;
         read.min_mod_revision = reader.i64()?;
         read.max_mod_revision = reader.i64()?;
         read.min_create_revision = reader.i64()?;
@@ -389,7 +389,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
     match op {
         Op::Range(read) => {
             out.push(0);
-            put_read(out, read);
+            put_range_request(out, read);
         }
         Op::Put(put) => {
             out.push(1);
@@ -414,9 +414,9 @@ fn put_op(out: &mut Vec<u8>, op: &Op) {
     }
 }
 
-fn op(reader: &mut Reader, depth: usize) -> Result<Op, DecodeError> {
+fn decode_op(reader: &mut Reader, depth: usize) -> Result<Op, DecodeError> {
     Ok(match reader.u8()? {
-        0 => Op::Range(read(reader)?),
+        0 => Op::Range(decode_range_request(reader)?),
         1 => {
             let (key, value): (Bytes, Bytes) = (reader.bytes()?, reader.bytes()?);
             let lease = reader.i64()?;
@@ -425,8 +425,8 @@ fn op(reader: &mut Reader, depth: usize) -> Result<Op, DecodeError> {
             let prev_kv = flags & PREV_KV != 0;
             Op::Put(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
         }
-        2 => Op::Delete(DeleteRequest { range: range(reader)?, prev_kv: reader.u8()? & PREV_KV != 0 }),
-        3 => Op::Txn(txn(reader, depth - 1)?),
+        2 => Op::Delete(DeleteRequest { range: decode_range(reader)?, prev_kv: reader.u8()? & PREV_KV != 0 }),
+        3 => Op::Txn(decode_txn(reader, depth - 1)?),
         _ => return Err(reader.error("unknown operation")),
     })
 }
@@ -440,7 +440,7 @@ mod tests {
         command.encode(&mut out);
         let mut reader = Reader::new("command", out.into());
         let decoded = Command::decode(&mut reader).unwrap();
-        reader.end().unwrap();
+        reader.expect_end().unwrap();
         assert_eq!(format!("{command:?}"), format!("{decoded:?}"));
     }
 

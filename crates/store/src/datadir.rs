@@ -61,12 +61,12 @@ pub enum OpenError {
         oldest_reader: u32,
     },
     /// It holds something that no version writes.
-    #[error("the store in {} is damaged: {why}", path.display())]
+    #[error("the store in {} is damaged: {reason}", path.display())]
     Damaged {
         /// The directory or the file in it.
         path: PathBuf,
         /// What is wrong.
-        why: String,
+        reason: String,
     },
     /// Consensus did not start.
     #[error("the store does not start: {0}")]
@@ -105,7 +105,7 @@ fn read(path: &Path) -> Result<Option<String>, OpenError> {
         Ok(_) => Ok(Some(text)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-            Err(OpenError::Damaged { path: path.to_owned(), why: "not text".into() })
+            Err(OpenError::Damaged { path: path.to_owned(), reason: "not text".into() })
         }
         Err(e) => Err(not_writable(path, e)),
     }
@@ -149,8 +149,8 @@ fn check_version(dir: &Path, text: &str) -> Result<u32, OpenError> {
     let field =
         |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u32>().ok());
     let (Some(found), Some(oldest_reader)) = (field("format "), field("oldest-reader ")) else {
-        let why = "it does not say \"format N\" and \"oldest-reader N\"".into();
-        return Err(OpenError::Damaged { path: dir.join(VERSION), why });
+        let reason = "it does not say \"format N\" and \"oldest-reader N\"".into();
+        return Err(OpenError::Damaged { path: dir.join(VERSION), reason });
     };
     if oldest_reader > FORMAT {
         return Err(OpenError::TooNew { path: dir.to_owned(), found, oldest_reader });

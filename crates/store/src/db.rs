@@ -41,11 +41,11 @@ impl Source {
 
     /// Opens it, or makes it; in that case, what is left to do when the database is whole.
     pub(crate) fn open(self) -> io::Result<(SharedBackend, Option<StagedFile>)> {
-        let mut made = None;
+        let mut staged = None;
         let syncs = !matches!(self, Self::Unsynced(_));
         let storage: Arc<dyn StorageBackend> = match self {
             Self::Backend(backend) => {
-                forget_unfinished(&*backend)?;
+                truncate_if_uninitialised(&*backend)?;
                 Arc::from(backend)
             }
             Self::File(path) | Self::Unsynced(path) => {
@@ -53,33 +53,33 @@ impl Source {
                 options.read(true).write(true);
                 let file = match options.open(&path) {
                     Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                        let new = StagedFile { unfinished: path.with_extension("new"), path };
+                        let new = StagedFile { temp_path: path.with_extension("new"), path };
                         options.create(true).truncate(true).mode(0o600);
-                        made.insert(new).open(&options)?
+                        staged.insert(new).open(&options)?
                     }
                     opened => opened?,
                 };
                 Arc::new(FileStorage { file, syncs })
             }
         };
-        Ok((SharedBackend { storage, unsynced: Arc::default(), patience: Arc::default() }, made))
+        Ok((SharedBackend { storage, unsynced: Arc::default(), retry: Arc::default() }, staged))
     }
 }
 
 /// A file that gets its name when what is in it is whole: one that lost power while it was
 /// made could not be told from one that is damaged.
 pub(crate) struct StagedFile {
-    unfinished: PathBuf,
+    temp_path: PathBuf,
     path: PathBuf,
 }
 
 impl StagedFile {
     fn open(&self, options: &OpenOptions) -> io::Result<File> {
-        options.open(&self.unfinished)
+        options.open(&self.temp_path)
     }
 
     pub(crate) fn finish(&self) -> io::Result<()> {
-        fs::rename(&self.unfinished, &self.path)?;
+        fs::rename(&self.temp_path, &self.path)?;
         File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()
     }
 }
@@ -89,12 +89,12 @@ const MAGIC_BYTES: usize = 9;
 
 /// Lets storage that lost power while its database was made begin again: the first bytes
 /// are the last that are written then, and nothing is kept before they are there.
-fn forget_unfinished(storage: &dyn StorageBackend) -> io::Result<()> {
+fn truncate_if_uninitialised(storage: &dyn StorageBackend) -> io::Result<()> {
     let length = storage.len()?;
-    let mut begin = [0; MAGIC_BYTES];
-    let known = usize::try_from(length).unwrap_or(usize::MAX).min(MAGIC_BYTES);
-    storage.read(0, &mut begin[..known])?;
-    if length > 0 && begin == [0; MAGIC_BYTES] { storage.set_len(0) } else { Ok(()) }
+    let mut magic = [0; MAGIC_BYTES];
+    let magic_len = usize::try_from(length).unwrap_or(usize::MAX).min(MAGIC_BYTES);
+    storage.read(0, &mut magic[..magic_len])?;
+    if length > 0 && magic == [0; MAGIC_BYTES] { storage.set_len(0) } else { Ok(()) }
 }
 
 /// A file. Whoever opens it holds the lock of its directory.
@@ -137,7 +137,7 @@ impl StorageBackend for FileStorage {
 pub(crate) struct SharedBackend {
     storage: Arc<dyn StorageBackend>,
     unsynced: Arc<Mutex<Unsynced>>,
-    patience: Arc<RwLock<Option<(DiskHealth, DiskFile)>>>,
+    retry: Arc<RwLock<Option<(DiskHealth, DiskFile)>>>,
 }
 
 #[derive(Debug, Default)]
@@ -164,31 +164,31 @@ impl Unsynced {
 
 impl SharedBackend {
     /// Lets writes wait for the disk from now on.
-    pub(crate) fn be_patient(&self, disk_health: DiskHealth, of: DiskFile) {
-        *self.patience.write() = Some((disk_health, of));
+    pub(crate) fn enable_retries(&self, disk_health: DiskHealth, file: DiskFile) {
+        *self.retry.write() = Some((disk_health, file));
     }
 
     /// Does something that only the disk can fail, in the way that this one has.
-    pub(crate) fn persist<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        let patience = self.patience.read().clone();
-        match patience {
-            Some((disk_health, of)) => disk_health.persist(of, write),
+    pub(crate) fn with_retries<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let retry = self.retry.read().clone();
+        match retry {
+            Some((disk_health, file)) => disk_health.retry_write(file, write),
             None => write(),
         }
     }
 
     /// Writes what may as well not be there; tells whether it is.
-    pub(crate) fn write_if_possible(&self, offset: u64, data: &[u8]) -> bool {
+    pub(crate) fn try_write(&self, offset: u64, data: &[u8]) -> bool {
         self.storage.write(offset, data).is_ok()
     }
 
     fn sync(&self) -> io::Result<()> {
         // Whatever is written while this runs counts as not yet synced.
-        let (ranges, again) = {
+        let (ranges, needs_rewrite) = {
             let mut unsynced = self.unsynced.lock();
             (std::mem::take(&mut unsynced.ranges), unsynced.failed)
         };
-        let synced = if again { self.write_again(&ranges) } else { Ok(()) };
+        let synced = if needs_rewrite { self.rewrite(&ranges) } else { Ok(()) };
         let synced = synced.and_then(|()| self.storage.sync_data());
         let mut unsynced = self.unsynced.lock();
         unsynced.failed = synced.is_err();
@@ -200,7 +200,7 @@ impl SharedBackend {
         synced
     }
 
-    fn write_again(&self, ranges: &[Range<u64>]) -> io::Result<()> {
+    fn rewrite(&self, ranges: &[Range<u64>]) -> io::Result<()> {
         let length = self.storage.len()?;
         let mut buffer = vec![0; 64 * 1024];
         for range in ranges {
@@ -227,16 +227,16 @@ impl StorageBackend for SharedBackend {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.persist(|| self.storage.set_len(len))
+        self.with_retries(|| self.storage.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.persist(|| self.sync())
+        self.with_retries(|| self.sync())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.unsynced.lock().add(offset..offset + data.len() as u64);
-        self.persist(|| self.storage.write(offset, data))
+        self.with_retries(|| self.storage.write(offset, data))
     }
 }
 
@@ -274,10 +274,10 @@ impl Db {
             Source::File(path) | Source::Unsynced(path) => Some(Arc::from(path.as_path())),
             Source::Backend(_) => None,
         };
-        let (backend, made) = source.open().map_err(redb::StorageError::Io)?;
-        let mut db = database(&backend, cache_bytes)?;
-        if let Some(made) = made {
-            made.finish().map_err(redb::StorageError::Io)?;
+        let (backend, staged) = source.open().map_err(redb::StorageError::Io)?;
+        let mut db = open_database(&backend, cache_bytes)?;
+        if let Some(staged) = staged {
+            staged.finish().map_err(redb::StorageError::Io)?;
         }
         if backend.len().is_ok_and(|bytes| bytes > compact_beyond) {
             db.compact()?;
@@ -305,7 +305,7 @@ impl Db {
         }
         // The old handle's lock on the file has to go first.
         *handle = Handle::Broken;
-        *handle = Handle::Open(Box::new(database(&self.backend.read(), self.cache_bytes)?));
+        *handle = Handle::Open(Box::new(open_database(&self.backend.read(), self.cache_bytes)?));
         Ok(())
     }
 
@@ -319,8 +319,8 @@ impl Db {
         }
         // What a failure goes back to is the new one, too.
         let backend = other.backend.read().clone();
-        let patience = self.backend.read().patience.read().clone();
-        *backend.patience.write() = patience;
+        let retry = self.backend.read().retry.read().clone();
+        *backend.retry.write() = retry;
         *self.backend.write() = backend;
         match std::mem::replace(&mut *handle, new) {
             Handle::Open(old) => Some(*old),
@@ -353,7 +353,7 @@ impl Db {
     }
 }
 
-fn database(backend: &SharedBackend, cache_bytes: usize) -> Result<Database, Fault> {
+fn open_database(backend: &SharedBackend, cache_bytes: usize) -> Result<Database, Fault> {
     Ok(Builder::new().set_cache_size(cache_bytes).create_with_backend(backend.clone())?)
 }
 

@@ -20,9 +20,9 @@ use crate::{
 };
 
 /// How long to wait before a write that failed is tried again: at first, and at most.
-const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 /// How often whoever waits looks whether the store is being closed.
-const GIVE_UP_CHECK: Duration = Duration::from_millis(20);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Shared by everything that writes to the same disk; clones are the same.
 #[derive(Debug, Clone, Default)]
@@ -31,8 +31,8 @@ pub(crate) struct DiskHealth(Arc<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     /// Of the log and of the state file.
-    now: RwLock<[Option<Error>; 2]>,
-    giving_up: AtomicBool,
+    errors: RwLock<[Option<Error>; 2]>,
+    shutting_down: AtomicBool,
 }
 
 /// The file that a write failed on.
@@ -54,35 +54,35 @@ impl DiskFile {
 impl DiskHealth {
     /// Why writes are refused at the moment.
     pub(crate) fn error(&self) -> Option<Error> {
-        self.0.now.read().iter().flatten().next().cloned()
+        self.0.errors.read().iter().flatten().next().cloned()
     }
 
     /// Stops all retries: the store is being closed.
-    pub(crate) fn give_up(&self) {
-        self.0.giving_up.store(true, Ordering::Release);
+    pub(crate) fn shut_down(&self) {
+        self.0.shutting_down.store(true, Ordering::Release);
     }
 
     /// Whether the store is being closed.
-    pub(crate) fn is_giving_up(&self) -> bool {
-        self.0.giving_up.load(Ordering::Acquire)
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.0.shutting_down.load(Ordering::Acquire)
     }
 
     fn set_error(&self, file: DiskFile, error: Option<Error>) {
-        self.0.now.write()[file as usize] = error;
+        self.0.errors.write()[file as usize] = error;
     }
 
     /// Retries a write until it succeeds. Blocks the thread. Fails only when the store is being closed.
-    pub(crate) fn persist<T>(
+    pub(crate) fn retry_write<T>(
         &self,
         file: DiskFile,
         mut write: impl FnMut() -> io::Result<T>,
     ) -> io::Result<T> {
-        let (first, most) = RETRY_AFTER;
-        let (mut pause, mut told) = (first, false);
+        let (initial, max) = RETRY_BACKOFF;
+        let (mut backoff, mut logged) = (initial, false);
         loop {
             let e = match write() {
                 Ok(done) => {
-                    if told {
+                    if logged {
                         tracing::warn!(description = file.description(), "the disk takes writes again");
                         self.set_error(file, None);
                     }
@@ -90,23 +90,23 @@ impl DiskHealth {
                 }
                 Err(e) => e,
             };
-            if self.is_giving_up() {
+            if self.is_shutting_down() {
                 return Err(e);
             }
-            if !told {
+            if !logged {
                 let description = file.description();
                 tracing::error!(description, error = %e, "the disk takes no writes; they are refused until it does");
-                told = true;
+                logged = true;
             }
-            self.set_error(file, Some(refusal(file, &e)));
-            self.pause(pause);
-            pause = (pause * 2).min(most);
+            self.set_error(file, Some(client_error(file, &e)));
+            self.sleep(backoff);
+            backoff = (backoff * 2).min(max);
         }
     }
 
     /// Tries some work once, for callers that must not block; after an earlier failure it calls `recover` first. A
     /// failure of the disk [is recorded](Self::has_error), and the caller retries later.
-    pub(crate) fn attempt<T>(
+    pub(crate) fn try_once<T>(
         &self,
         file: DiskFile,
         work: impl FnOnce() -> Result<T, Fault>,
@@ -114,19 +114,19 @@ impl DiskHealth {
     ) -> Result<T, Fault> {
         let recovered = if self.has_error(file) { recover() } else { Ok(()) };
         let done = recovered.and_then(|()| work());
-        self.set_error(file, done.as_ref().err().and_then(|fault| error(file, fault)));
+        self.set_error(file, done.as_ref().err().and_then(|fault| transient_error(file, fault)));
         done
     }
 
     /// Whether the last write to the file failed for a reason that may be transient.
     pub(crate) fn has_error(&self, file: DiskFile) -> bool {
-        self.0.now.read()[file as usize].is_some()
+        self.0.errors.read()[file as usize].is_some()
     }
 
-    fn pause(&self, pause: Duration) {
-        let mut left = pause;
-        while !left.is_zero() && !self.is_giving_up() {
-            let step = left.min(GIVE_UP_CHECK);
+    fn sleep(&self, backoff: Duration) {
+        let mut left = backoff;
+        while !left.is_zero() && !self.is_shutting_down() {
+            let step = left.min(SHUTDOWN_POLL_INTERVAL);
             thread::sleep(step);
             left -= step;
         }
@@ -134,10 +134,10 @@ impl DiskHealth {
 }
 
 /// What a fault means to whoever wants to write, if it is the disk's and may pass.
-fn error(file: DiskFile, fault: &Fault) -> Option<Error> {
+fn transient_error(file: DiskFile, fault: &Fault) -> Option<Error> {
     match fault.redb() {
         redb::Error::Io(e) if e.kind() == io::ErrorKind::InvalidData => None,
-        redb::Error::Io(e) => Some(refusal(file, e)),
+        redb::Error::Io(e) => Some(client_error(file, e)),
         redb::Error::PreviousIo => {
             Some(Error::Io(format!("{}: it does not open again yet", file.description())))
         }
@@ -146,7 +146,7 @@ fn error(file: DiskFile, fault: &Fault) -> Option<Error> {
 }
 
 /// What whoever wants to write is told meanwhile.
-fn refusal(file: DiskFile, e: &io::Error) -> Error {
+fn client_error(file: DiskFile, e: &io::Error) -> Error {
     if is_full(e) { Error::NoSpace } else { Error::Io(format!("{}: {e}", file.description())) }
 }
 

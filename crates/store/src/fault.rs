@@ -16,8 +16,8 @@ impl Fault {
     }
 
     /// For databases that hold what they must not.
-    pub(crate) fn corrupted(why: impl Into<String>) -> Self {
-        redb::StorageError::Corrupted(why.into()).into()
+    pub(crate) fn corrupted(reason: impl Into<String>) -> Self {
+        redb::StorageError::Corrupted(reason.into()).into()
     }
 
     /// The error of redb.

@@ -346,7 +346,7 @@ pub struct WatchFilters {
 impl WatchFilters {
     /// Whether changes of a kind are reported.
     #[must_use]
-    pub fn pass(self, kind: EventKind) -> bool {
+    pub fn allows(self, kind: EventKind) -> bool {
         match kind {
             EventKind::Put => !self.no_put,
             EventKind::Delete => !self.no_delete,

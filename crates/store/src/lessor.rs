@@ -38,7 +38,7 @@ pub(crate) struct LeaseTtl {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaseEffect {
     Granted { id: i64, ttl_s: i64 },
-    Ended { id: i64 },
+    Revoked { id: i64 },
 }
 
 /// Deadlines of leases, while this member leads.
@@ -52,11 +52,11 @@ pub(crate) struct Lessor {
 #[derive(Default)]
 struct Inner {
     leading: bool,
-    leases: BTreeMap<i64, Live>,
+    leases: BTreeMap<i64, TrackedLease>,
     deadlines: BTreeSet<(Duration, i64)>,
 }
 
-struct Live {
+struct TrackedLease {
     ttl_s: i64,
     deadline: Duration,
     /// It ran out and is being revoked; it can no longer be kept alive.
@@ -65,7 +65,7 @@ struct Live {
 
 impl Inner {
     fn set(&mut self, id: i64, ttl_s: i64, deadline: Duration) {
-        if let Some(old) = self.leases.insert(id, Live { ttl_s, deadline, expired: false }) {
+        if let Some(old) = self.leases.insert(id, TrackedLease { ttl_s, deadline, expired: false }) {
             self.deadlines.remove(&(old.deadline, id));
         }
         self.deadlines.insert((deadline, id));
@@ -92,9 +92,9 @@ impl Lessor {
         let now = self.clock.now();
         let mut inner = self.inner.lock();
         *inner = Inner { leading: true, ..Inner::default() };
-        for (id, terms) in leases {
-            let left_s = if terms.remaining_s > 0 { terms.remaining_s } else { terms.ttl_s };
-            inner.set(id, terms.ttl_s, now + seconds(left_s));
+        for (id, ttl) in leases {
+            let left_s = if ttl.remaining_s > 0 { ttl.remaining_s } else { ttl.ttl_s };
+            inner.set(id, ttl.ttl_s, now + seconds(left_s));
         }
         drop(inner);
         self.changed.notify_one();
@@ -112,10 +112,10 @@ impl Lessor {
         if !inner.leading {
             return Err(Error::NoLeader);
         }
-        let live = inner.leases.get(&id).filter(|live| !live.expired && live.deadline > now);
-        let live = live.ok_or(Error::LeaseNotFound)?;
-        let left = live.deadline.saturating_sub(now);
-        Ok((live.ttl_s, (left + Duration::from_millis(999)).as_secs() as i64))
+        let lease = inner.leases.get(&id).filter(|lease| !lease.expired && lease.deadline > now);
+        let lease = lease.ok_or(Error::LeaseNotFound)?;
+        let left = lease.deadline.saturating_sub(now);
+        Ok((lease.ttl_s, (left + Duration::from_millis(999)).as_secs() as i64))
     }
 
     /// Follows what was applied.
@@ -131,7 +131,7 @@ impl Lessor {
         for effect in effects {
             match *effect {
                 LeaseEffect::Granted { id, ttl_s } => inner.set(id, ttl_s, now + seconds(ttl_s)),
-                LeaseEffect::Ended { id } => inner.remove(id),
+                LeaseEffect::Revoked { id } => inner.remove(id),
             }
         }
         drop(inner);
@@ -146,8 +146,8 @@ impl Lessor {
             return Err(Error::NoLeader);
         }
         // A lease whose time is over but whose end is not yet noticed is over, too.
-        let live = inner.leases.get(&id).filter(|live| !live.expired && live.deadline > now);
-        let ttl_s = live.ok_or(Error::LeaseNotFound)?.ttl_s;
+        let lease = inner.leases.get(&id).filter(|lease| !lease.expired && lease.deadline > now);
+        let ttl_s = lease.ok_or(Error::LeaseNotFound)?.ttl_s;
         inner.set(id, ttl_s, now + seconds(ttl_s));
         Ok(Lease { id, ttl_s })
     }
@@ -164,12 +164,12 @@ impl Lessor {
             .map(|(_, id)| *id)
             .collect();
         for id in &due {
-            if let Some(live) = inner.leases.get(id) {
-                let ttl_s = live.ttl_s;
+            if let Some(lease) = inner.leases.get(id) {
+                let ttl_s = lease.ttl_s;
                 inner.set(*id, ttl_s, now + REVOKE_RETRY);
             }
-            if let Some(live) = inner.leases.get_mut(id) {
-                live.expired = true;
+            if let Some(lease) = inner.leases.get_mut(id) {
+                lease.expired = true;
             }
         }
         due
@@ -189,17 +189,18 @@ impl Lessor {
     pub(crate) fn checkpoint(&self, longer_than: Duration) -> Vec<(i64, i64)> {
         let now = self.clock.now();
         let inner = self.inner.lock();
-        let long = inner.leases.iter().filter(|(_, live)| seconds(live.ttl_s) > longer_than && !live.expired);
-        long.map(|(id, live)| {
-            let left = live.deadline.saturating_sub(now);
-            (*id, (left.as_secs() + 1).min(live.ttl_s as u64) as i64)
+        let long =
+            inner.leases.iter().filter(|(_, lease)| seconds(lease.ttl_s) > longer_than && !lease.expired);
+        long.map(|(id, lease)| {
+            let left = lease.deadline.saturating_sub(now);
+            (*id, (left.as_secs() + 1).min(lease.ttl_s as u64) as i64)
         })
         .collect()
     }
 
     /// Whether a checkpoint would have something to say.
     pub(crate) fn has_long_leases(&self) -> bool {
-        self.inner.lock().leases.values().any(|live| seconds(live.ttl_s) > CHECKPOINT_INTERVAL)
+        self.inner.lock().leases.values().any(|lease| seconds(lease.ttl_s) > CHECKPOINT_INTERVAL)
     }
 }
 
@@ -231,7 +232,7 @@ mod tests {
         assert_eq!(lessor.expired(1), [2], "not revoked: again");
         assert_eq!(lessor.time_to_live(1), Ok((600, 9)));
         assert_eq!(lessor.time_to_live(2), Err(Error::LeaseNotFound));
-        lessor.apply(&[LeaseEffect::Ended { id: 2 }, LeaseEffect::Ended { id: 3 }]);
+        lessor.apply(&[LeaseEffect::Revoked { id: 2 }, LeaseEffect::Revoked { id: 3 }]);
         clock.advance(Duration::from_secs(9));
         assert_eq!(lessor.expired(9), [1], "after a restart, what was left at the checkpoint");
     }

@@ -25,7 +25,7 @@ use crate::{
     fault::Fault,
     kv::Error,
     mvcc::{
-        copy::{Restoring, Summary},
+        copy::{Restorer, Summary},
         disk::View,
         snapshot::{self, ReadError, Stopped, Writer},
         store::io_error,
@@ -33,9 +33,9 @@ use crate::{
 };
 
 /// Bytes of one piece of a snapshot on its way.
-const PIECE_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Most pieces that wait for whoever takes them; the snapshot waits then.
-const PIECES_MAX: usize = 8;
+const CHUNKS_MAX: usize = 8;
 /// Pages of the new file that stay in memory while it is restored.
 const RESTORE_CACHE_BYTES: usize = 64 * 1024 * 1024;
 
@@ -47,7 +47,7 @@ pub struct Snapshot {
     /// Revision up to which it goes.
     pub revision: i64,
     /// The pieces, in order; without an error at the end, it is whole.
-    pub pieces: mpsc::Receiver<Result<Bytes, Error>>,
+    pub chunks: mpsc::Receiver<Result<Bytes, Error>>,
 }
 
 /// What a snapshot holds.
@@ -75,12 +75,12 @@ pub enum SnapshotError {
         source: io::Error,
     },
     /// The file is no snapshot, or is damaged.
-    #[error("the snapshot {} cannot be used: {why}", path.display())]
+    #[error("the snapshot {} cannot be used: {reason}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
         /// What is wrong.
-        why: String,
+        reason: String,
     },
     /// There is a store already.
     #[error("{} holds a store already; restore into a new directory", path.display())]
@@ -107,12 +107,12 @@ pub struct RestoreOptions {
 
 /// How long a piece waits for who should take it. Beyond it the snapshot ends: it keeps old
 /// pages of the state file, and a thread.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a view as a snapshot, on a thread of its own.
 pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result<Snapshot, Error> {
-    let (sender, pieces) = mpsc::channel(PIECES_MAX);
-    let (size, told) = oneshot::channel();
+    let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
+    let (size, size_receiver) = oneshot::channel();
     let revision = view.meta.revision;
     let runtime = Handle::current();
     tokio::task::spawn_blocking(move || {
@@ -127,37 +127,37 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
         if size.send(counted).is_err() || failed {
             return;
         }
-        let mut writer = Writer::new(PIECE_BYTES, |piece| {
-            let sent = runtime.block_on(sender.send_timeout(Ok(piece), PIECE_TIMEOUT));
+        let mut writer = Writer::new(CHUNK_BYTES, |chunk| {
+            let sent = runtime.block_on(sender.send_timeout(Ok(chunk), CHUNK_TIMEOUT));
             sent.map_err(|_| Stopped)
         });
-        let done = view.rows::<Ended>(|section, key, value| Ok(writer.row(section, key, value)?));
+        let done = view.rows::<Aborted>(|section, key, value| Ok(writer.row(section, key, value)?));
         match done {
             Ok(()) => drop(writer.finish()),
-            Err(Ended::Stopped) => {}
-            Err(Ended::Fault(fault)) => {
+            Err(Aborted::Stopped) => {}
+            Err(Aborted::Fault(fault)) => {
                 // Whoever took the pieces may be gone.
                 let _ = sender.blocking_send(Err(io_error(fault)));
             }
         }
     });
-    let bytes = told.await.map_err(|_| Error::Closed)??;
-    Ok(Snapshot { bytes, revision, pieces })
+    let bytes = size_receiver.await.map_err(|_| Error::Closed)??;
+    Ok(Snapshot { bytes, revision, chunks })
 }
 
 /// Why a snapshot ended before its end.
-enum Ended {
+enum Aborted {
     Stopped,
     Fault(Fault),
 }
 
-impl From<Stopped> for Ended {
+impl From<Stopped> for Aborted {
     fn from(_: Stopped) -> Self {
         Self::Stopped
     }
 }
 
-impl From<Fault> for Ended {
+impl From<Fault> for Aborted {
     fn from(fault: Fault) -> Self {
         Self::Fault(fault)
     }
@@ -169,7 +169,7 @@ impl From<Fault> for Ended {
 /// # Errors
 /// When the pieces end with an error, are no whole snapshot, or cannot be written.
 pub async fn save(
-    mut pieces: impl Stream<Item = Result<Bytes, Error>> + Unpin,
+    mut chunks: impl Stream<Item = Result<Bytes, Error>> + Unpin,
     path: &Path,
 ) -> Result<SnapshotInfo, SnapshotError> {
     let mut name = path.as_os_str().to_owned();
@@ -179,9 +179,9 @@ pub async fn save(
     let options = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part);
     let mut file = options.map_err(failed)?;
     let written = async {
-        while let Some(piece) = pieces.next().await {
-            let piece = piece.map_err(SnapshotError::Store)?;
-            file.write_all(&piece).map_err(failed)?;
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(SnapshotError::Store)?;
+            file.write_all(&chunk).map_err(failed)?;
         }
         file.sync_all().map_err(failed)?;
         status(&part)
@@ -207,9 +207,9 @@ pub fn status(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let mut summary = Summary::default();
     let (checksum, bytes) = read(path, |section, key, value| summary.row(section, key, value))?;
     let lacking =
-        || SnapshotError::Damaged { path: path.to_owned(), why: "it lacks its state record".into() };
+        || SnapshotError::Damaged { path: path.to_owned(), reason: "it lacks its state record".into() };
     let revision = summary.meta.ok_or_else(lacking)?.revision;
-    Ok(SnapshotInfo { hash: begin_of(checksum), revision, keys: summary.keys, bytes })
+    Ok(SnapshotInfo { hash: short_hash(checksum), revision, keys: summary.keys, bytes })
 }
 
 /// Makes a new store's directory of a snapshot. The member that opens it next is the only
@@ -242,11 +242,11 @@ pub fn restore(
 }
 
 fn write_state(path: &Path, directory: &Path, options: RestoreOptions) -> Result<i64, SnapshotError> {
-    let refused = |e: ReadError| refused(path, e);
-    let restoring = Restoring::new(directory, RESTORE_CACHE_BYTES).map_err(|e| refused(e.into()))?;
-    let mut restoring = restoring;
-    read(path, |section, key, value| restoring.row(section, key, value))?;
-    restoring.finish(options.bump_revision).map_err(refused)
+    let failed = |e: ReadError| snapshot_error(path, e);
+    let restorer = Restorer::new(directory, RESTORE_CACHE_BYTES).map_err(|e| failed(e.into()))?;
+    let mut restorer = restorer;
+    read(path, |section, key, value| restorer.row(section, key, value))?;
+    restorer.finish(options.bump_revision).map_err(failed)
 }
 
 fn read(
@@ -256,22 +256,22 @@ fn read(
     let failed = |source| SnapshotError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(failed)?;
     let bytes = file.metadata().map_err(failed)?.len();
-    let checksum = snapshot::read(file, bytes, each).map_err(|e| refused(path, e))?;
+    let checksum = snapshot::read(file, bytes, each).map_err(|e| snapshot_error(path, e))?;
     Ok((checksum, bytes))
 }
 
-fn refused(path: &Path, e: ReadError) -> SnapshotError {
+fn snapshot_error(path: &Path, e: ReadError) -> SnapshotError {
     let path = path.to_owned();
     match e {
         ReadError::Io(source) if source.kind() == io::ErrorKind::UnexpectedEof => {
-            SnapshotError::Damaged { path, why: "it is cut short".into() }
+            SnapshotError::Damaged { path, reason: "it is cut short".into() }
         }
         ReadError::Io(source) => SnapshotError::Io { path, source },
-        other => SnapshotError::Damaged { path, why: other.to_string() },
+        other => SnapshotError::Damaged { path, reason: other.to_string() },
     }
 }
 
-fn begin_of(checksum: [u8; 32]) -> u32 {
+fn short_hash(checksum: [u8; 32]) -> u32 {
     let [a, b, c, d, ..] = checksum;
     u32::from_be_bytes([a, b, c, d])
 }

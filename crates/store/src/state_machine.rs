@@ -24,20 +24,20 @@ use crate::{
 };
 
 /// Consensus over this state machine.
-pub(crate) type RaftHandle = Raft<TypeConfig, Machine>;
+pub(crate) type RaftHandle = Raft<TypeConfig, StateMachine>;
 
 /// How often whoever waits for the disk looks again.
-const TROUBLE_PAUSE: Duration = Duration::from_millis(100);
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Most entries that are applied under one lock, so that readers get their turn.
 const APPLY_ENTRIES_MAX: usize = 128;
 
 /// The state machine; clones are the same one.
 #[derive(Clone)]
-pub(crate) struct Machine {
+pub(crate) struct StateMachine {
     store: Arc<Store>,
 }
 
-impl Machine {
+impl StateMachine {
     pub(crate) fn new(store: Arc<Store>) -> Self {
         Self { store }
     }
@@ -56,21 +56,21 @@ impl Machine {
 }
 
 /// Takes a snapshot.
-pub(crate) struct Builder {
-    machine: Machine,
+pub(crate) struct SnapshotBuilder {
+    machine: StateMachine,
     /// Bring the state file up to date first, so that the snapshot has everything.
     flush: bool,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Image;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Image>, io::Error> {
         if self.flush {
             let store = self.machine.store.clone();
             // Where nothing may block, a disk that takes no writes is waited for here.
-            while store.is_inline() && store.has_trouble() {
-                tokio::time::sleep(TROUBLE_PAUSE).await;
+            while store.is_inline() && store.has_disk_error() {
+                tokio::time::sleep(DISK_POLL_INTERVAL).await;
             }
             match blocking(store.is_inline(), {
                 let store = store.clone();
@@ -78,7 +78,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             })
             .await?
             {
-                Err(_) if store.is_inline() && store.has_trouble() => {}
+                Err(_) if store.is_inline() && store.has_disk_error() => {}
                 flushed => flushed?,
             }
         }
@@ -86,9 +86,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = Image;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let meta = self.store.meta();
@@ -99,14 +99,14 @@ impl RaftStateMachine<TypeConfig> for Machine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
-        let mut work: Vec<ApplyRequest> = Vec::new();
+        let mut batch: Vec<ApplyRequest> = Vec::new();
         loop {
             let entry = entries.next().await.transpose()?;
             let is_last = entry.is_none();
-            work.extend(entry);
-            if is_last || work.len() >= APPLY_ENTRIES_MAX {
+            batch.extend(entry);
+            if is_last || batch.len() >= APPLY_ENTRIES_MAX {
                 self.store.wait_for_capacity().await;
-                self.store.apply(std::mem::take(&mut work))?;
+                self.store.apply(std::mem::take(&mut batch))?;
             }
             if is_last {
                 return Ok(());
@@ -116,12 +116,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     /// When nobody needs it, as after each flush, what the file has is enough: openraft
     /// then learns how much of the log it may purge.
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
-        Some(Builder { machine: self.clone(), flush: force })
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        Some(SnapshotBuilder { machine: self.clone(), flush: force })
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { machine: self.clone(), flush: true }
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder { machine: self.clone(), flush: true }
     }
 
     async fn install_snapshot(
@@ -155,23 +155,27 @@ mod tests {
         db::Source,
         disk_health::DiskHealth,
         lessor::Lessor,
-        mvcc::{disk::Disk, store::Flushing},
+        mvcc::{disk::Disk, store::FlushMode},
         raft::log::Log,
     };
 
     struct Files;
 
-    impl StoreBuilder<TypeConfig, Log, Machine, tempfile::TempDir> for Files {
-        async fn build(&self) -> Result<(tempfile::TempDir, Log, Machine), StorageError<TypeConfig>> {
+    impl StoreBuilder<TypeConfig, Log, StateMachine, tempfile::TempDir> for Files {
+        async fn build(&self) -> Result<(tempfile::TempDir, Log, StateMachine), StorageError<TypeConfig>> {
             let dir = tempfile::tempdir().unwrap();
             let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
             let disk = Disk::open(Source::File(dir.path().join(STATE_FILE)), 1 << 20).unwrap();
-            let store =
-                Store::new(disk, lessor, Flushing { inline: false, ephemeral: false }, DiskHealth::default())
-                    .unwrap();
+            let store = Store::new(
+                disk,
+                lessor,
+                FlushMode { inline: false, ephemeral: false },
+                DiskHealth::default(),
+            )
+            .unwrap();
             let log =
                 Log::open(Source::File(dir.path().join(LOG_FILE)), false, DiskHealth::default()).unwrap();
-            Ok((dir, log, Machine::new(store)))
+            Ok((dir, log, StateMachine::new(store)))
         }
     }
 

@@ -35,56 +35,56 @@ pub(crate) struct QueueLimits {
     /// Bytes; see [`QUEUE_BYTES_MAX`].
     pub(crate) bytes: usize,
     /// Shares a bound with other watchers.
-    pub(crate) account: Option<Arc<Account>>,
+    pub(crate) budget: Option<Arc<QueueBudget>>,
 }
 
 impl Default for QueueLimits {
     fn default() -> Self {
-        Self { messages: QUEUE_MESSAGES_MAX, bytes: QUEUE_BYTES_MAX, account: None }
+        Self { messages: QUEUE_MESSAGES_MAX, bytes: QUEUE_BYTES_MAX, budget: None }
     }
 }
 
 /// A watcher's part of a bound that several share. Whoever receives its messages takes them
 /// off again with [`Account::received`].
 #[derive(Debug)]
-pub(crate) struct Account {
+pub(crate) struct QueueBudget {
     /// Bytes that wait; `None` once nobody receives any more.
-    waiting: Mutex<Option<usize>>,
+    queued: Mutex<Option<usize>>,
     /// Bytes that wait for all who share the bound.
     total: Arc<AtomicUsize>,
     bytes_max: usize,
 }
 
-impl Account {
+impl QueueBudget {
     /// An account below a bound of `bytes_max` for all that share `total`.
     pub(crate) fn new(total: &Arc<AtomicUsize>, bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { waiting: Mutex::new(Some(0)), total: total.clone(), bytes_max })
+        Arc::new(Self { queued: Mutex::new(Some(0)), total: total.clone(), bytes_max })
     }
 
     fn is_full(&self) -> bool {
         self.total.load(Ordering::Relaxed) > self.bytes_max
     }
 
-    fn sent(&self, bytes: usize) {
-        if let Some(waiting) = &mut *self.waiting.lock() {
-            *waiting += bytes;
+    fn charge(&self, bytes: usize) {
+        if let Some(queued) = &mut *self.queued.lock() {
+            *queued += bytes;
             self.total.fetch_add(bytes, Ordering::Relaxed);
         }
     }
 
     /// A message does not wait any more.
-    pub(crate) fn received(&self, message: &WatchMessage) {
-        if let Some(waiting) = &mut *self.waiting.lock() {
-            let bytes = message_bytes(message).min(*waiting);
-            *waiting -= bytes;
+    pub(crate) fn release(&self, message: &WatchMessage) {
+        if let Some(queued) = &mut *self.queued.lock() {
+            let bytes = message_bytes(message).min(*queued);
+            *queued -= bytes;
             self.total.fetch_sub(bytes, Ordering::Relaxed);
         }
     }
 
     /// Nothing of it will be received any more.
     pub(crate) fn close(&self) {
-        if let Some(waiting) = self.waiting.lock().take() {
-            self.total.fetch_sub(waiting, Ordering::Relaxed);
+        if let Some(queued) = self.queued.lock().take() {
+            self.total.fetch_sub(queued, Ordering::Relaxed);
         }
     }
 }
@@ -99,13 +99,13 @@ pub(crate) struct Watcher {
     pub(crate) progress: bool,
     pub(crate) group: u64,
     bytes_max: usize,
-    account: Option<Arc<Account>>,
+    budget: Option<Arc<QueueBudget>>,
     /// First revision to send.
     pub(crate) from: i64,
     pub(crate) sender: Sender,
     /// Sizes of the messages that wait, oldest first.
-    waiting: VecDeque<usize>,
-    waiting_bytes: usize,
+    queued: VecDeque<usize>,
+    queued_bytes: usize,
     /// Whether anything was sent since the last progress message was due.
     pub(crate) busy: bool,
 }
@@ -121,44 +121,44 @@ impl Watcher {
             progress: request.progress_notify,
             group: request.group,
             bytes_max: limits.bytes,
-            account: limits.account,
+            budget: limits.budget,
             from: request.start_revision,
             sender,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
+            queued: VecDeque::new(),
+            queued_bytes: 0,
             busy: false,
         };
         (watcher, receiver)
     }
 
     /// Forgets the sizes of what was received, and answers how many messages have room.
-    fn received(&mut self) -> usize {
+    fn update_queued(&mut self) -> usize {
         let free = self.sender.capacity();
-        let waiting = self.sender.max_capacity() - free;
-        while self.waiting.len() > waiting {
-            self.waiting_bytes -= self.waiting.pop_front().unwrap_or_default();
+        let queued = self.sender.max_capacity() - free;
+        while self.queued.len() > queued {
+            self.queued_bytes -= self.queued.pop_front().unwrap_or_default();
         }
         free
     }
 
-    fn sent(&mut self, bytes: usize) {
-        self.waiting.push_back(bytes);
-        self.waiting_bytes += bytes;
-        if let Some(account) = &self.account {
-            account.sent(bytes);
+    fn record_sent(&mut self, bytes: usize) {
+        self.queued.push_back(bytes);
+        self.queued_bytes += bytes;
+        if let Some(budget) = &self.budget {
+            budget.charge(bytes);
         }
     }
 
     /// Sends a message; answers whether the watch goes on.
     pub(crate) fn send(&mut self, message: WatchMessage) -> bool {
-        let free = self.received();
-        let shared_full = self.account.as_ref().is_some_and(|account| account.is_full());
-        if free <= 1 || self.waiting_bytes > self.bytes_max || shared_full {
+        let free = self.update_queued();
+        let shared_full = self.budget.as_ref().is_some_and(|budget| budget.is_full());
+        if free <= 1 || self.queued_bytes > self.bytes_max || shared_full {
             tracing::debug!(range = ?self.range, "a watcher fell behind");
             self.end(Error::WatchLagging);
             return false;
         }
-        self.sent(message_bytes(&message));
+        self.record_sent(message_bytes(&message));
         self.busy = true;
         !matches!(self.sender.try_send(Ok(message)), Err(TrySendError::Closed(_)))
     }
@@ -166,10 +166,10 @@ impl Watcher {
     /// Sends what the watch reports of a message of history, as soon as there is room for it;
     /// answers whether the watch goes on.
     pub(crate) async fn send_history(&mut self, message: WatchMessage) -> bool {
-        let Some(message) = select(self.filters, message) else { return true };
+        let Some(message) = apply_filters(self.filters, message) else { return true };
         loop {
-            let free = self.received();
-            if self.waiting_bytes < HISTORY_BYTES_MAX {
+            let free = self.update_queued();
+            if self.queued_bytes < HISTORY_BYTES_MAX {
                 break;
             }
             // There is room for one more when the oldest was received.
@@ -177,27 +177,27 @@ impl Watcher {
                 return false;
             }
         }
-        self.sent(message_bytes(&message));
+        self.record_sent(message_bytes(&message));
         self.sender.send(Ok(message)).await.is_ok()
     }
 
     /// Whether the watch reports changes of this kind.
-    pub(crate) fn passes(&self, kind: EventKind) -> bool {
-        self.filters.pass(kind)
+    pub(crate) fn allows(&self, kind: EventKind) -> bool {
+        self.filters.allows(kind)
     }
 
     /// Says why the watch ends.
-    pub(crate) fn end(&self, why: Error) {
+    pub(crate) fn end(&self, error: Error) {
         // Whoever watched may be gone.
-        let _ = self.sender.try_send(Err(why));
+        let _ = self.sender.try_send(Err(error));
     }
 }
 
 /// Leaves out of a message what filters do not let pass; `None` when nothing is left.
-pub(crate) fn select(filters: WatchFilters, message: WatchMessage) -> Option<WatchMessage> {
+pub(crate) fn apply_filters(filters: WatchFilters, message: WatchMessage) -> Option<WatchMessage> {
     match message {
         WatchMessage::Events { revision, mut events } => {
-            events.retain(|event| filters.pass(event.kind));
+            events.retain(|event| filters.allows(event.kind));
             (!events.is_empty()).then_some(WatchMessage::Events { revision, events })
         }
         progress @ WatchMessage::Progress { .. } => Some(progress),

@@ -32,7 +32,7 @@ use tonic::{
 };
 
 /// Longest time that a test waits for what must come.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server over a store in memory, or in a directory.
 struct Etcd {
@@ -64,7 +64,7 @@ impl Etcd {
 
     async fn stop(self) {
         self.shutdown.cancel();
-        tokio::time::timeout(PATIENCE, self.served).await.unwrap().unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, self.served).await.unwrap().unwrap().unwrap();
         self.store.shutdown().await;
     }
 }
@@ -226,25 +226,25 @@ async fn absurd_requests_are_refused_as_etcd_does() {
 }
 
 /// A watch stream: what is asked, and what is answered.
-struct Watching {
-    ask: mpsc::Sender<pb::WatchRequest>,
-    answers: Streaming<pb::WatchResponse>,
+struct WatchSession {
+    requests: mpsc::Sender<pb::WatchRequest>,
+    responses: Streaming<pb::WatchResponse>,
 }
 
-impl Watching {
+impl WatchSession {
     async fn new(channel: &Channel) -> Self {
-        let (ask, asked) = mpsc::channel(64);
+        let (requests, asked) = mpsc::channel(64);
         let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(64 << 20);
-        let answers = client.watch(ReceiverStream::new(asked)).await.unwrap().into_inner();
-        Self { ask, answers }
+        let responses = client.watch(ReceiverStream::new(asked)).await.unwrap().into_inner();
+        Self { requests, responses }
     }
 
     async fn say(&self, request: RequestUnion) {
-        self.ask.send(pb::WatchRequest { request_union: Some(request) }).await.unwrap();
+        self.requests.send(pb::WatchRequest { request_union: Some(request) }).await.unwrap();
     }
 
     async fn next(&mut self) -> pb::WatchResponse {
-        let answer = tokio::time::timeout(PATIENCE, self.answers.message()).await;
+        let answer = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
         answer.expect("an answer must come").unwrap().unwrap()
     }
 
@@ -265,7 +265,7 @@ fn watch(key: &str, end: &str) -> pb::WatchCreateRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_of_a_stream() {
     let etcd = Etcd::start(EmbeddedConfig::default()).await;
-    let mut stream = Watching::new(&etcd.connect().await).await;
+    let mut stream = WatchSession::new(&etcd.connect().await).await;
     let first = stream.create(watch("a", "")).await;
     assert_eq!((first.watch_id, first.created, first.canceled), (0, true, false));
     let header = first.header.unwrap();
@@ -322,7 +322,7 @@ async fn quiet_watches_are_told_how_far_they_are() {
     let clock = ManualClock::default();
     let etcd =
         Etcd::start(EmbeddedConfig { clock: Arc::new(clock.clone()), ..EmbeddedConfig::default() }).await;
-    let mut stream = Watching::new(&etcd.connect().await).await;
+    let mut stream = WatchSession::new(&etcd.connect().await).await;
     let quiet = pb::WatchCreateRequest { progress_notify: true, ..watch("quiet", "") };
     assert!(stream.create(quiet).await.created);
     let revision = etcd.put("other", "1".into()).await;
@@ -350,7 +350,7 @@ async fn the_hash_is_that_of_everything() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_revisions_come_in_fragments() {
     let etcd = Etcd::start(EmbeddedConfig::default()).await;
-    let mut stream = Watching::new(&etcd.connect().await).await;
+    let mut stream = WatchSession::new(&etcd.connect().await).await;
     stream.create(pb::WatchCreateRequest { fragment: true, prev_kv: true, ..watch("f/", "f0") }).await;
     // Each write fits a request; with what it replaced, it does not.
     let puts = |n: u8| {
@@ -382,11 +382,11 @@ async fn a_slow_watcher_misses_nothing_and_holds_little() {
     const WRITES: usize = 6_000;
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(EmbeddedConfig::new(Some(dir.path().join("store")))).await;
-    let mut slow = Watching::new(&etcd.connect().await).await;
+    let mut slow = WatchSession::new(&etcd.connect().await).await;
     for id in 1..=10 {
         slow.create(pb::WatchCreateRequest { watch_id: id, ..watch("s/", "s0") }).await;
     }
-    let mut quick = Watching::new(&etcd.connect().await).await;
+    let mut quick = WatchSession::new(&etcd.connect().await).await;
     quick.create(watch("s/", "s0")).await;
     let before = resident();
     let value = Bytes::from(vec![7; 20_000]);
@@ -429,17 +429,17 @@ async fn thousands_of_idle_streams() {
     let before = resident();
     let mut streams = Vec::new();
     for n in 0..STREAMS {
-        let mut stream = Watching::new(&channel).await;
+        let mut stream = WatchSession::new(&channel).await;
         stream.create(watch(&format!("i/{n}"), "")).await;
         streams.push(stream);
     }
     let grown = resident().saturating_sub(before);
     // With the client's half, and what other tests take meanwhile.
     assert!(grown < STREAMS * 192 * 1024, "{} KiB per stream", grown / STREAMS / 1024);
-    let began = Instant::now();
+    let started_at = Instant::now();
     KvClient::new(channel).put(put("i/1500", b"v".to_vec())).await.unwrap();
     assert_eq!(streams[1_500].next().await.events.len(), 1);
-    assert!(began.elapsed() < PATIENCE);
+    assert!(started_at.elapsed() < TIMEOUT);
     etcd.stop().await;
 }
 
@@ -465,7 +465,7 @@ async fn plain_text_stays_on_the_machine() {
     let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let config = Config { listen: "0.0.0.0:0".parse().unwrap(), tls: None, client_urls: vec![] };
     let outside = Server::new(store.clone(), config).await;
-    assert!(matches!(outside, Err(ServeError::PlainOutside(_))));
+    assert!(matches!(outside, Err(ServeError::TlsRequired(_))));
     store.shutdown().await;
 }
 

@@ -27,18 +27,18 @@ const UNREADABLE: u8 = 4;
 
 /// Storage that can be told to fail; clones are the same.
 #[derive(Debug, Clone, Default)]
-struct Moody {
+struct FaultyStorage {
     storage: Arc<InMemoryBackend>,
-    mood: Arc<AtomicU8>,
+    fault: Arc<AtomicU8>,
 }
 
-impl Moody {
-    fn set(&self, mood: u8) {
-        self.mood.store(mood, Ordering::SeqCst);
+impl FaultyStorage {
+    fn set(&self, fault: u8) {
+        self.fault.store(fault, Ordering::SeqCst);
     }
 
     fn may(&self, is_sync: bool) -> io::Result<()> {
-        match self.mood.load(Ordering::SeqCst) {
+        match self.fault.load(Ordering::SeqCst) {
             FULL => Err(io::Error::from_raw_os_error(28)),
             BROKEN => Err(io::Error::from_raw_os_error(5)),
             UNSYNCED if is_sync => Err(io::Error::from_raw_os_error(5)),
@@ -47,13 +47,13 @@ impl Moody {
     }
 }
 
-impl StorageBackend for Moody {
+impl StorageBackend for FaultyStorage {
     fn len(&self) -> io::Result<u64> {
         self.storage.len()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if self.mood.load(Ordering::SeqCst) == UNREADABLE {
+        if self.fault.load(Ordering::SeqCst) == UNREADABLE {
             return Err(io::Error::from_raw_os_error(5));
         }
         self.storage.read(offset, out)
@@ -74,7 +74,7 @@ impl StorageBackend for Moody {
     }
 }
 
-async fn open(log: &Moody, state: &Moody) -> Arc<Embedded> {
+async fn open(log: &FaultyStorage, state: &FaultyStorage) -> Arc<Embedded> {
     let storage = Storage::Backends { log: Box::new(log.clone()), state: Box::new(state.clone()) };
     Embedded::open(EmbeddedConfig::new(storage)).await.unwrap()
 }
@@ -92,35 +92,38 @@ async fn all(kv: &Embedded) -> Vec<(String, String)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_cannot_be_written_refuses_and_goes_on() {
-    let (log, state) = (Moody::default(), Moody::default());
+    let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
     let kv = open(&log, &state).await;
     let mut expected = Vec::new();
-    for (round, mood) in [FULL, BROKEN, UNSYNCED, FULL].into_iter().enumerate() {
+    for (round, fault) in [FULL, BROKEN, UNSYNCED, FULL].into_iter().enumerate() {
         for i in 0..50 {
-            let (key, value) = (format!("/{round}/{i:02}"), format!("{mood}"));
+            let (key, value) = (format!("/{round}/{i:02}"), format!("{fault}"));
             put(&kv, &key, &value).await.unwrap();
             expected.push((key, value));
         }
-        log.set(mood);
+        log.set(fault);
         // The one that finds out was begun: it may yet be done.
         let first = put(&kv, &format!("/doubt/{round}"), "").await;
-        assert!(matches!(&first, Err(Error::Io(why)) if why.contains("may yet be done")), "{first:?}");
-        let began = std::time::Instant::now();
+        assert!(matches!(&first, Err(Error::Io(reason)) if reason.contains("may yet be done")), "{first:?}");
+        let started_at = std::time::Instant::now();
         for _ in 0..20 {
             let refused = put(&kv, "/refused", "").await;
-            match mood {
+            match fault {
                 FULL => assert_eq!(refused, Err(Error::NoSpace)),
                 _ => {
-                    assert!(matches!(&refused, Err(Error::Io(why)) if why.contains("log.wal")), "{refused:?}")
+                    assert!(
+                        matches!(&refused, Err(Error::Io(reason)) if reason.contains("log.wal")),
+                        "{refused:?}"
+                    )
                 }
             }
         }
-        assert!(began.elapsed() < Duration::from_secs(2), "refused at once");
+        assert!(started_at.elapsed() < Duration::from_secs(2), "refused at once");
         let others = round + usize::from(round > 0);
         assert_eq!(all(&kv).await.len(), expected.len() + others, "reads go on");
         log.set(FINE);
         while put(&kv, "/0", "back").await.is_err() {
-            assert!(began.elapsed() < Duration::from_secs(10), "it goes on by itself");
+            assert!(started_at.elapsed() < Duration::from_secs(10), "it goes on by itself");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -141,8 +144,8 @@ async fn check(kv: &Embedded, expected: &[(String, String)]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_file_that_cannot_be_written_refuses_and_goes_on() {
-    for mood in [FULL, BROKEN, UNSYNCED] {
-        let (log, state) = (Moody::default(), Moody::default());
+    for fault in [FULL, BROKEN, UNSYNCED] {
+        let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
         let kv = open(&log, &state).await;
         let value = "x".repeat(100 * 1024);
         let mut written = 0;
@@ -156,10 +159,10 @@ async fn a_state_file_that_cannot_be_written_refuses_and_goes_on() {
             None
         };
         assert_eq!(fill(200, &value).await, None);
-        state.set(mood);
+        state.set(fault);
         // Memory takes some; when the file shall have it, it is noticed.
         let refused = fill(2_000, &value).await.unwrap();
-        match mood {
+        match fault {
             FULL => assert!(refused == Error::NoSpace || refused.to_string().contains("yet be done")),
             _ => assert!(matches!(refused, Error::Io(_))),
         }
@@ -184,7 +187,7 @@ async fn a_state_file_that_cannot_be_written_refuses_and_goes_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_on_a_full_disk_can_be_closed() {
-    let (log, state) = (Moody::default(), Moody::default());
+    let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
     let kv = open(&log, &state).await;
     put(&kv, "/a", "1").await.unwrap();
     log.set(FULL);
@@ -202,7 +205,7 @@ async fn a_store_on_a_full_disk_can_be_closed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_that_cannot_be_read_ends_the_store_and_loses_nothing() {
-    let (log, state) = (Moody::default(), Moody::default());
+    let (log, state) = (FaultyStorage::default(), FaultyStorage::default());
     let open = async || {
         let storage = Storage::Backends { log: Box::new(log.clone()), state: Box::new(state.clone()) };
         let config = EmbeddedConfig { cache_bytes: 64 * 1024, ..EmbeddedConfig::new(storage) };
@@ -224,8 +227,8 @@ async fn a_state_that_cannot_be_read_ends_the_store_and_loses_nothing() {
         written += 1;
         assert!(written < 10, "something is read");
     }
-    let why = tokio::time::timeout(Duration::from_secs(10), kv.failed()).await.expect("it tells");
-    assert!(matches!(why, Error::Io(_)), "{why:?}");
+    let reason = tokio::time::timeout(Duration::from_secs(10), kv.failed()).await.expect("it tells");
+    assert!(matches!(reason, Error::Io(_)), "{reason:?}");
     assert!(matches!(watch.recv().await, Some(Err(Error::Io(_)))), "nobody waits for what cannot come");
     kv.shutdown().await;
 

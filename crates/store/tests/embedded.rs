@@ -276,9 +276,9 @@ async fn leases_survive_a_restart_and_never_run_out_early() {
 
 /// Waits until the engine's own tasks did what the clock told them.
 async fn until(mut condition: impl AsyncFnMut() -> bool) {
-    let patience = tokio::time::Instant::now() + Duration::from_secs(20);
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     while !condition().await {
-        assert!(tokio::time::Instant::now() < patience, "it never came");
+        assert!(tokio::time::Instant::now() < deadline, "it never came");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -24,7 +24,7 @@ use coracle_store::{
 use tokio_util::sync::CancellationToken;
 
 /// Longest time that a test waits for what must come.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where `etcdctl` is; notes a skip when it is not there.
 fn etcdctl() -> Option<PathBuf> {
@@ -149,7 +149,7 @@ struct Background {
 impl Background {
     #[track_caller]
     fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("a line must come")
+        self.lines.recv_timeout(TIMEOUT).expect("a line must come")
     }
 
     #[track_caller]
@@ -431,7 +431,7 @@ fn a_stop_ends_streams() {
     watching.expect(&["PUT", "x", "1"]);
     etcd.shutdown.cancel();
     let served = etcd.served.take().unwrap();
-    let stopped = etcd.runtime.block_on(async { tokio::time::timeout(PATIENCE, served).await });
+    let stopped = etcd.runtime.block_on(async { tokio::time::timeout(TIMEOUT, served).await });
     stopped.expect("open watches must not keep it").unwrap();
 }
 

@@ -22,7 +22,7 @@ use suite::{CASES, Subject};
 use tokio_util::sync::CancellationToken;
 
 /// Longest time that a test waits for what must come.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn connect(etcd: &Etcd) -> Arc<External> {
     External::connect(ExternalConfig::new(etcd.endpoints())).await.unwrap()
@@ -34,8 +34,8 @@ fn put(key: &str, value: &str) -> TxnRequest {
 }
 
 /// Writes, again as long as the outcome is unknown, and answers the revision.
-async fn insist(kv: &External, key: &str, value: &str) -> i64 {
-    let until = tokio::time::Instant::now() + PATIENCE;
+async fn put_with_retries(kv: &External, key: &str, value: &str) -> i64 {
+    let until = tokio::time::Instant::now() + TIMEOUT;
     loop {
         match kv.txn(put(key, value)).await {
             Ok(response) => return response.revision,
@@ -45,7 +45,7 @@ async fn insist(kv: &External, key: &str, value: &str) -> i64 {
 }
 
 async fn next(stream: &mut WatchStream) -> Result<(i64, String), Error> {
-    let message = tokio::time::timeout(PATIENCE, stream.recv()).await.expect("a message must come");
+    let message = tokio::time::timeout(TIMEOUT, stream.recv()).await.expect("a message must come");
     match message.expect("a watch ends with a reason")? {
         WatchMessage::Events { revision, events } => {
             Ok((revision, String::from_utf8(events[0].kv.value.to_vec()).unwrap()))
@@ -105,12 +105,13 @@ async fn a_watch_survives_a_killed_etcd() {
     let mut revisions = Vec::new();
     for round in 0..3 {
         for i in 0..50 {
-            revisions.push((insist(&kv, "/w/a", &format!("{round}-{i}")).await, format!("{round}-{i}")));
+            revisions
+                .push((put_with_retries(&kv, "/w/a", &format!("{round}-{i}")).await, format!("{round}-{i}")));
         }
         etcd.kill(0);
         let writer = tokio::spawn({
             let kv = kv.clone();
-            async move { insist(&kv, "/w/a", &format!("{round}-back")).await }
+            async move { put_with_retries(&kv, "/w/a", &format!("{round}-back")).await }
         });
         etcd.restart(0);
         revisions.push((writer.await.unwrap(), format!("{round}-back")));
@@ -133,12 +134,12 @@ async fn another_member_takes_over() {
     let mut stream = watch(&kv, "/f/", 0).await.unwrap();
     let mut expected = Vec::new();
     for member in 0..3 {
-        expected.push((insist(&kv, "/f/a", "before").await, "before".to_owned()));
+        expected.push((put_with_retries(&kv, "/f/a", "before").await, "before".to_owned()));
         etcd.kill(member);
         // Two of three still serve; reads repeat by themselves.
         let read = kv.range(RangeRequest::new(KeyRange::prefix("/f/"))).await.unwrap();
         assert_eq!(read.kvs[0].mod_revision, expected.last().unwrap().0);
-        let during = insist(&kv, "/f/b", "during").await;
+        let during = put_with_retries(&kv, "/f/b", "during").await;
         while expected.last().unwrap().0 < during {
             // A write whose answer was lost has a revision too.
             expected.push((expected.last().unwrap().0 + 1, "during".to_owned()));
@@ -155,8 +156,8 @@ async fn compaction_under_a_watch() {
     let Some(mut etcd) = Etcd::start() else { return };
     let kv = connect(&etcd).await;
     let mut live = watch(&kv, "/c/", 0).await.unwrap();
-    let first = insist(&kv, "/c/a", "1").await;
-    let second = insist(&kv, "/c/a", "2").await;
+    let first = put_with_retries(&kv, "/c/a", "1").await;
+    let second = put_with_retries(&kv, "/c/a", "2").await;
     // Not read by `live` yet, but told: a compaction takes nothing from a watch that is up
     // to date.
     kv.compact(second).await.unwrap();
@@ -176,26 +177,26 @@ async fn compaction_under_a_watch() {
     let away = External::connect(ExternalConfig::new(etcd.endpoints())).await;
     assert!(matches!(away, Err(ExternalError::Unreachable(_))));
     etcd.restart(0);
-    let third = insist(&fresh, "/c/a", "3").await;
+    let third = put_with_retries(&fresh, "/c/a", "3").await;
     assert_eq!(next(&mut live).await, Ok((third, "3".into())));
 }
 
 /// A way to an etcd that can be cut.
-struct Cable {
+struct Proxy {
     endpoint: String,
-    whole: tokio::sync::watch::Sender<bool>,
+    connected: tokio::sync::watch::Sender<bool>,
     /// Read-locked by each connection while it relays.
     relaying: Arc<tokio::sync::RwLock<()>>,
 }
 
-impl Cable {
+impl Proxy {
     async fn to(etcd: &Etcd) -> Self {
         let target = etcd.endpoint(0).replace("http://", "");
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let (whole, state) = tokio::sync::watch::channel(true);
-        let cable = Self { endpoint, whole, relaying: Arc::default() };
-        let relaying = Arc::clone(&cable.relaying);
+        let (connected, state) = tokio::sync::watch::channel(true);
+        let proxy = Self { endpoint, connected, relaying: Arc::default() };
+        let relaying = Arc::clone(&proxy.relaying);
         tokio::spawn(async move {
             while let Ok((mut near, _)) = listener.accept().await {
                 let (target, mut state) = (target.clone(), state.clone());
@@ -204,53 +205,53 @@ impl Cable {
                     let mut far = tokio::net::TcpStream::connect(target).await.unwrap();
                     tokio::select! {
                         biased;
-                        _ = state.wait_for(|whole| !whole) => {}
+                        _ = state.wait_for(|connected| !connected) => {}
                         _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
                     }
                     drop(guard);
                 });
             }
         });
-        cable
+        proxy
     }
 
     /// Returns when no more bytes can pass.
     async fn cut(&self) {
-        self.whole.send_replace(false);
+        self.connected.send_replace(false);
         drop(self.relaying.write().await);
     }
 
-    fn mend(&self) {
-        self.whole.send_replace(true);
+    fn restore(&self) {
+        self.connected.send_replace(true);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_happens_behind_a_cut_cable() {
     let Some(etcd) = Etcd::start() else { return };
-    let cable = Cable::to(&etcd).await;
+    let proxy = Proxy::to(&etcd).await;
     let (near, far) = (
         connect(&etcd).await,
-        External::connect(ExternalConfig::new(vec![cable.endpoint.clone()])).await.unwrap(),
+        External::connect(ExternalConfig::new(vec![proxy.endpoint.clone()])).await.unwrap(),
     );
     let mut stream = watch(&far, "/b/", 0).await.unwrap();
     let mut quiet = watch(&far, "/quiet/", 0).await.unwrap();
-    let begin = insist(&near, "/b/a", "0").await;
+    let begin = put_with_retries(&near, "/b/a", "0").await;
     assert_eq!(next(&mut stream).await, Ok((begin, "0".into())));
-    cable.cut().await;
+    proxy.cut().await;
     for i in 1..5 {
-        insist(&near, "/b/a", &i.to_string()).await;
+        put_with_retries(&near, "/b/a", &i.to_string()).await;
     }
-    cable.mend();
+    proxy.restore();
     for i in 1..5 {
         assert_eq!(next(&mut stream).await, Ok((begin + i, i.to_string())), "nothing lost, nothing twice");
     }
 
-    cable.cut().await;
-    insist(&near, "/b/a", "5").await;
-    let end = insist(&near, "/b/a", "6").await;
+    proxy.cut().await;
+    put_with_retries(&near, "/b/a", "5").await;
+    let end = put_with_retries(&near, "/b/a", "6").await;
     near.compact(end).await.unwrap();
-    cable.mend();
+    proxy.restore();
     let compacted = Err(Error::Compacted { compact_revision: end });
     assert_eq!(next(&mut stream).await, compacted, "a gap is never silent");
     assert_eq!(next(&mut quiet).await, compacted, "not even where nobody knows whether there is one");
@@ -290,7 +291,7 @@ async fn large_revisions_come_whole() {
     let delete = coracle_store::DeleteRequest { range: KeyRange::prefix("/l/"), prev_kv: false };
     let delete = TxnRequest { success: vec![Op::Delete(delete)], ..TxnRequest::default() };
     let revision = kv.txn(delete).await.unwrap().revision;
-    let message = tokio::time::timeout(PATIENCE, stream.recv()).await.unwrap().unwrap().unwrap();
+    let message = tokio::time::timeout(TIMEOUT, stream.recv()).await.unwrap().unwrap().unwrap();
     let WatchMessage::Events { revision: told, events } = message else { panic!("{message:?}") };
     assert_eq!((told, events.len()), (revision, 20), "eight megabytes in one message");
     assert!(events.iter().all(|event| event.prev.as_ref().is_some_and(|kv| kv.value.len() == 400_000)));

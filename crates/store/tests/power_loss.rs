@@ -22,14 +22,14 @@ use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 
 use support::{
     check,
-    disk::{Disk, Power, Trouble},
-    history::{Act, Ending, History, Item, Outcome, Site, Survivor},
+    disk::{Disk, DiskFault, Power},
+    history::{Act, Ending, History, Incarnation, Item, Outcome, Survivor},
     perform::perform,
     sweep,
 };
 
 /// Longest time, as the store sees it, that it may need to serve again after trouble.
-const RESUME: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest life of a lease; after this long without renewal, all are over.
 const TTL_S_MAX: i64 = 20;
 
@@ -42,7 +42,7 @@ fn lives_with_power_losses() {
 
 #[test]
 fn one_life() {
-    sweep::isolated(sweep::one(0), |seed| Life::new(seed).run(false));
+    sweep::isolated(sweep::seed_or(0), |seed| Scenario::new(seed).run(false));
 }
 
 #[test]
@@ -52,11 +52,11 @@ fn lives_with_full_and_broken_disks() {
 
 #[test]
 fn one_troubled_life() {
-    sweep::isolated(sweep::one(0), |seed| Life::new(seed).run(true));
+    sweep::isolated(sweep::seed_or(0), |seed| Scenario::new(seed).run(true));
 }
 
 /// A store from its first start to its last, with the machine that it runs on.
-struct Life {
+struct Scenario {
     rng: SmallRng,
     power: Power,
     log: Disk,
@@ -64,12 +64,12 @@ struct Life {
     clock: ManualClock,
     clock_ms: u64,
     history: Arc<Mutex<History>>,
-    site: Site,
+    site: Incarnation,
     values: usize,
     leases: Vec<i64>,
 }
 
-impl Life {
+impl Scenario {
     fn new(seed: u64) -> Self {
         let power = Power::default();
         Self {
@@ -80,21 +80,21 @@ impl Life {
             clock: ManualClock::default(),
             clock_ms: 0,
             history: Arc::default(),
-            site: Site { member: 1, start: 0 },
+            site: Incarnation { member: 1, start: 0 },
             values: 0,
             leases: Vec::new(),
         }
     }
 
-    fn run(mut self, troubled: bool) {
+    fn run(mut self, with_faults: bool) {
         for _ in 0..self.rng.random_range(2..6) {
             if self.rng.random_bool(0.8) {
                 let changes = [20, 200, 1_000].choose(&mut self.rng).copied().unwrap_or(1);
                 self.power.off_after(self.rng.random_range(0..changes));
             }
-            self.start(troubled, false);
+            self.start(with_faults, false);
         }
-        self.start(troubled, true);
+        self.start(with_faults, true);
         let violations = check::check(&self.history.lock().unwrap());
         for violation in &violations {
             eprintln!("{violation}");
@@ -103,7 +103,7 @@ impl Life {
     }
 
     /// From a start to a power loss, or to the end of the test.
-    fn start(&mut self, troubled: bool, last: bool) {
+    fn start(&mut self, with_faults: bool, last: bool) {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         self.site.start += 1;
@@ -112,7 +112,7 @@ impl Life {
         runtime.block_on(async {
             tokio::select! {
                 biased;
-                () = self.live(&mut store, troubled, last) => {}
+                () = self.open_and_serve(&mut store, with_faults, last) => {}
                 // Without power, a store may wait for its disk for ever.
                 () = off(&power) => {}
             }
@@ -126,12 +126,12 @@ impl Life {
     }
 
     /// Opens the store and serves.
-    async fn live(&mut self, opened: &mut Option<Arc<Embedded>>, troubled: bool, last: bool) {
+    async fn open_and_serve(&mut self, opened: &mut Option<Arc<Embedded>>, with_faults: bool, last: bool) {
         let Some(store) = self.open().await else { return };
         *opened = Some(store.clone());
         let served = async {
-            self.look_back(&*store).await?;
-            self.work(&*store, troubled).await?;
+            self.read_back(&*store).await?;
+            self.run_workload(&*store, with_faults).await?;
             if last { self.settle(&*store).await } else { Ok(()) }
         };
         if served.await.is_err() {
@@ -162,7 +162,7 @@ impl Life {
     }
 
     /// Asks and notes the answer.
-    async fn ask(&self, kv: &dyn Kv, act: Act) -> Outcome {
+    async fn call(&self, kv: &dyn Kv, act: Act) -> Outcome {
         let call = self.history.lock().unwrap().begin(self.site, act.clone(), vec![self.clock_ms]);
         let outcome = perform(kv, &act).await;
         self.history.lock().unwrap().end(call, outcome.clone(), vec![self.clock_ms]);
@@ -174,30 +174,30 @@ impl Life {
     }
 
     /// Everything that the store knows of its past, and of its present.
-    async fn look_back(&mut self, kv: &dyn Kv) -> Result<(), Lost> {
-        let Outcome::Done { revision: newest, .. } = self.ask(kv, Self::everything(0)).await else {
-            return Err(Lost);
+    async fn read_back(&mut self, kv: &dyn Kv) -> Result<(), PowerLost> {
+        let Outcome::Done { revision: newest, .. } = self.call(kv, Self::everything(0)).await else {
+            return Err(PowerLost);
         };
-        let compacted = kv.status().await.map_err(|_| Lost)?.compact_revision;
+        let compacted = kv.status().await.map_err(|_| PowerLost)?.compact_revision;
         self.read_changes(kv, compacted.max(1), newest).await?;
         for _ in 0..3 {
             let at = self.rng.random_range(compacted.max(1)..=newest);
-            self.ask(kv, Self::everything(at)).await;
+            self.call(kv, Self::everything(at)).await;
         }
         Ok(())
     }
 
     /// Reads all changes from a revision on, by a watch.
-    async fn read_changes(&self, kv: &dyn Kv, from: i64, newest: i64) -> Result<(), Lost> {
+    async fn read_changes(&self, kv: &dyn Kv, from: i64, newest: i64) -> Result<(), PowerLost> {
         let range = KeyRange::prefix("");
         let request = WatchRequest { start_revision: from, ..WatchRequest::new(range.clone()) };
-        let mut stream = kv.watch(request).await.map_err(|_| Lost)?;
+        let mut stream = kv.watch(request).await.map_err(|_| PowerLost)?;
         let watch = self.history.lock().unwrap().watch(self.site, range, from);
         let mut seen = from - 1;
         // The first revision of all changes nothing.
         while seen.max(1) < newest {
-            let message = tokio::time::timeout(RESUME, stream.recv()).await.ok().flatten();
-            let Some(Ok(message)) = message else { return Err(Lost) };
+            let message = tokio::time::timeout(RECOVERY_TIMEOUT, stream.recv()).await.ok().flatten();
+            let Some(Ok(message)) = message else { return Err(PowerLost) };
             let mut history = self.history.lock().unwrap();
             match message {
                 WatchMessage::Events { revision, events } => {
@@ -213,56 +213,56 @@ impl Life {
     }
 
     /// Serves clients until the power goes or they have nothing more to ask.
-    async fn work(&mut self, kv: &dyn Kv, troubled: bool) -> Result<(), Lost> {
+    async fn run_workload(&mut self, kv: &dyn Kv, with_faults: bool) -> Result<(), PowerLost> {
         for _ in 0..self.rng.random_range(1..25) {
-            let trouble = troubled && self.rng.random_bool(0.15);
+            let trouble = with_faults && self.rng.random_bool(0.15);
             if trouble {
-                self.make_trouble();
+                self.inject_fault();
             }
             self.batch(kv).await;
             if trouble {
-                self.mend(kv).await?;
+                self.recover(kv).await?;
             }
             self.pass_time().await;
             if self.power.is_off() {
-                return Err(Lost);
+                return Err(PowerLost);
             }
             let known = self.history.lock().unwrap().known();
-            let Outcome::Done { revision: newest, .. } = self.ask(kv, Self::everything(0)).await else {
-                return Err(Lost);
+            let Outcome::Done { revision: newest, .. } = self.call(kv, Self::everything(0)).await else {
+                return Err(PowerLost);
             };
             self.read_changes(kv, known + 1, newest).await?;
         }
         Ok(())
     }
 
-    fn make_trouble(&mut self) {
-        let trouble = *Trouble::ALL.choose(&mut self.rng).unwrap_or(&Trouble::Full);
+    fn inject_fault(&mut self) {
+        let trouble = *DiskFault::ALL.choose(&mut self.rng).unwrap_or(&DiskFault::Full);
         let (log, state) = [(true, true), (true, false), (false, true)][self.rng.random_range(0..3)];
         if log {
-            self.log.trouble(trouble);
+            self.log.set_fault(trouble);
         }
         if state {
-            self.state.trouble(trouble);
+            self.state.set_fault(trouble);
         }
     }
 
     /// The trouble goes on for a while, then ends; the store must serve again by itself.
-    async fn mend(&mut self, kv: &dyn Kv) -> Result<(), Lost> {
+    async fn recover(&mut self, kv: &dyn Kv) -> Result<(), PowerLost> {
         for _ in 0..self.rng.random_range(0..3) {
             self.pass_time().await;
             self.batch(kv).await;
         }
-        self.log.trouble(Trouble::None);
-        self.state.trouble(Trouble::None);
-        let deadline = tokio::time::Instant::now() + RESUME;
+        self.log.set_fault(DiskFault::None);
+        self.state.set_fault(DiskFault::None);
+        let deadline = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
         loop {
             let put = Act::Put { key: self.key(), value: self.value(), lease: 0 };
-            if let Outcome::Done { .. } = self.ask(kv, put).await {
+            if let Outcome::Done { .. } = self.call(kv, put).await {
                 return Ok(());
             }
             if self.power.is_off() {
-                return Err(Lost);
+                return Err(PowerLost);
             }
             assert!(tokio::time::Instant::now() < deadline, "writes are refused long after the trouble");
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -277,7 +277,7 @@ impl Life {
                 self.leases.push(*id);
             }
         }
-        join_all(acts.into_iter().map(|act| self.ask(kv, act))).await;
+        join_all(acts.into_iter().map(|act| self.call(kv, act))).await;
     }
 
     async fn pass_time(&mut self) {
@@ -332,15 +332,15 @@ impl Life {
     }
 
     /// Lets all leases run out, and notes what is left.
-    async fn settle(&mut self, kv: &dyn Kv) -> Result<(), Lost> {
+    async fn settle(&mut self, kv: &dyn Kv) -> Result<(), PowerLost> {
         let everything = TTL_S_MAX as u64 * 1_000 + 1_000;
         self.clock_ms += everything;
         self.clock.advance(Duration::from_millis(everything));
         // The revocations are under way; they are done when time has to pass again.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let known = self.history.lock().unwrap().known();
-        let answer = self.ask(kv, Self::everything(0)).await;
-        let Outcome::Done { revision, seen, .. } = answer else { return Err(Lost) };
+        let answer = self.call(kv, Self::everything(0)).await;
+        let Outcome::Done { revision, seen, .. } = answer else { return Err(PowerLost) };
         self.read_changes(kv, known + 1, revision).await?;
         let survivor = Survivor { member: 1, revision, kvs: seen, hash: 0 };
         self.history.lock().unwrap().survivors.push(survivor);
@@ -349,18 +349,18 @@ impl Life {
 }
 
 /// The power went.
-struct Lost;
+struct PowerLost;
 
 /// Waits until the power has been off for a while.
 async fn off(power: &Power) {
     while !power.is_off() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    tokio::time::sleep(RESUME).await;
+    tokio::time::sleep(RECOVERY_TIMEOUT).await;
 }
 
 #[test]
 fn keys_of_a_life_are_checked_as_registers() {
     // The checker of linearizability looks only at keys of its prefix.
-    assert!(Bytes::from(Life::new(0).key()).starts_with(b"r/"));
+    assert!(Bytes::from(Scenario::new(0).key()).starts_with(b"r/"));
 }

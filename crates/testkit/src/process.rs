@@ -18,9 +18,9 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde::Deserialize;
 
 /// How long a cluster may take to start; then that is an error.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long it may take to stop; then it is killed.
-const STOP_LIMIT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much of its log is kept, in bytes; older lines are dropped.
 const LOG_BYTES_MAX: usize = 64 * 1024;
 
@@ -71,7 +71,7 @@ impl Builder {
                 self.program.display()
             )
         })?;
-        let Ok(Ok(line)) = tokio::time::timeout(START_LIMIT, line).await else {
+        let Ok(Ok(line)) = tokio::time::timeout(START_TIMEOUT, line).await else {
             process.stop();
             return Err(anyhow!("the cluster did not become ready:\n{}", process.log.text()));
         };
@@ -200,16 +200,16 @@ impl Process {
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).context("it has no output")?;
         let ((first, line), (alive, ended)) = (tokio::sync::oneshot::channel(), mpsc::channel());
         let log = Log::default();
-        let (of_stdout, of_stderr) = (log.clone(), log.clone());
+        let (stdout_log, stderr_log) = (log.clone(), log.clone());
         std::thread::spawn(move || {
             let mut stdout = BufReader::new(stdout);
             let line = stdout.by_ref().lines().next().and_then(Result::ok);
             // Whoever has given up waiting stops the process. Without a line the sender is dropped, which says so.
             let _ = line.map(|line| first.send(line));
-            of_stdout.follow(stdout);
+            stdout_log.capture(stdout);
         });
         std::thread::spawn(move || {
-            of_stderr.follow(stderr);
+            stderr_log.capture(stderr);
             drop(alive);
         });
         Ok((Self { child, log, ended: Mutex::new(ended) }, line))
@@ -219,7 +219,7 @@ impl Process {
         drop(self.child.stdin.take());
         let ended = self.ended.get_mut().unwrap_or_else(PoisonError::into_inner);
         // Both fail only for a process that is gone.
-        if ended.recv_timeout(STOP_LIMIT) == Err(mpsc::RecvTimeoutError::Timeout) {
+        if ended.recv_timeout(STOP_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
             let _ = self.child.kill();
         }
         let _ = self.child.wait();
@@ -241,7 +241,7 @@ impl Drop for Process {
 struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Log {
-    fn follow(&self, mut output: impl Read) {
+    fn capture(&self, mut output: impl Read) {
         let mut chunk = [0; 4096];
         while let Ok(count @ 1..) = output.read(&mut chunk) {
             let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -7,9 +7,9 @@ use std::process::Command;
 /// Notes that the running test was skipped. `what` is one word that names the missing thing
 /// (`kubectl`, `python`); the line goes to stderr and to the file that
 /// `CORACLE_SKIP_LOG` names, from which CI tells expected skips from others.
-pub fn skip(what: &str, why: &str) {
+pub fn skip(missing: &str, reason: &str) {
     let test = std::thread::current().name().unwrap_or("?").to_owned();
-    let line = format!("{what} {test}: {why}\n");
+    let line = format!("{missing} {test}: {reason}\n");
     eprint!("SKIPPED {line}");
     let Some(log) = std::env::var_os("CORACLE_SKIP_LOG") else { return };
     let written = std::fs::OpenOptions::new()

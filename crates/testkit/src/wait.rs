@@ -7,29 +7,29 @@ use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Pod;
 
 /// Longest wait, unless the machine is hopelessly slow.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between two looks.
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Looks until `look` gives a value, and returns it.
 ///
 /// # Errors
 /// After a minute, with `what` and the last thing that `look` said.
-pub async fn eventually<T, F, Fut>(what: &str, mut look: F) -> Result<T>
+pub async fn eventually<T, F, Fut>(what: &str, mut check: F) -> Result<T>
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T>>,
 {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let why = match look().await {
+        let error = match check().await {
             Ok(value) => return Ok(value),
-            Err(why) => why,
+            Err(error) => error,
         };
-        if began.elapsed() > LIMIT {
-            bail!("waited {LIMIT:?} for {what}; last: {why:#}");
+        if started_at.elapsed() > TIMEOUT {
+            bail!("waited {TIMEOUT:?} for {what}; last: {error:#}");
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

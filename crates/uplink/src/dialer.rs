@@ -14,7 +14,7 @@ use tower::{BoxError, Service};
 
 use crate::agent::Uplink;
 use crate::stream::BoxIo;
-use crate::tcp::{SILENCE_MAX, connect};
+use crate::tcp::{DEAD_PEER_TIMEOUT, connect};
 
 /// The connector of an HTTP client; TLS goes on top of it.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub enum Dialer {
     /// To the host of each URL, by [`connect`].
     Tcp {
         /// How long the host may acknowledge nothing.
-        silence_max: Duration,
+        dead_peer_timeout: Duration,
     },
     /// To the API server at the other end, whatever the URL says.
     Uplink(Uplink),
@@ -30,7 +30,7 @@ pub enum Dialer {
 
 impl Default for Dialer {
     fn default() -> Self {
-        Self::Tcp { silence_max: SILENCE_MAX }
+        Self::Tcp { dead_peer_timeout: DEAD_PEER_TIMEOUT }
     }
 }
 
@@ -52,7 +52,7 @@ impl Service<Uri> for Dialer {
         let dialer = self.clone();
         Box::pin(async move {
             let connection: BoxIo = match dialer {
-                Self::Tcp { silence_max } => Box::new(connect(url, silence_max).await?),
+                Self::Tcp { dead_peer_timeout } => Box::new(connect(url, dead_peer_timeout).await?),
                 Self::Uplink(uplink) => uplink.open_api().await?,
             };
             Ok(TokioIo::new(Dialed(connection)))

@@ -23,9 +23,9 @@ const LINE_BYTES_MAX: u64 = 8 * 1024;
 /// Lines of one bucket, which is room for a quarter of a million nodes; more end the stream.
 const BUCKET_LINES_MAX: usize = 1024;
 /// Least time between two updates to an agent, for each node of the directory: a fleet that joins is told in few.
-const PAUSE_PER_NODE: Duration = Duration::from_millis(1);
+const UPDATE_DELAY_PER_NODE: Duration = Duration::from_millis(1);
 /// While changes keep coming the pause doubles up to this, so that one restless node cannot fill everybody's link.
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+const UPDATE_DELAY_MAX: Duration = Duration::from_secs(4);
 
 fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
@@ -53,7 +53,7 @@ impl PublishedDirectory {
     }
 
     /// What an agent with these digests lacks; they are the present ones afterwards.
-    fn update(&self, digests: &mut [u64; 256]) -> String {
+    fn encode_update(&self, digests: &mut [u64; 256]) -> String {
         let mut text = String::new();
         for (index, known) in (0..=u8::MAX).zip(digests) {
             let bucket = self.buckets.get(&index);
@@ -84,17 +84,21 @@ pub(crate) async fn serve(
     {
         digests[usize::from(index)] = digest;
     }
-    let mut pause = Duration::ZERO;
+    let mut delay = Duration::ZERO;
     loop {
         let (update, nodes) = {
             let now = published.wait_for(|it| it.is_complete).await.map_err(io::Error::other)?;
-            (now.update(&mut digests), now.len())
+            (now.encode_update(&mut digests), now.len())
         };
         stream.write_all(update.as_bytes()).await?;
         drop(update);
-        tokio::time::sleep(pause.max(PAUSE_PER_NODE * nodes)).await;
-        let is_restless = published.has_changed().map_err(io::Error::other)?;
-        pause = if is_restless { (pause * 2).clamp(PAUSE_PER_NODE, PAUSE_MAX) } else { pause / 4 };
+        tokio::time::sleep(delay.max(UPDATE_DELAY_PER_NODE * nodes)).await;
+        let changed_again = published.has_changed().map_err(io::Error::other)?;
+        delay = if changed_again {
+            (delay * 2).clamp(UPDATE_DELAY_PER_NODE, UPDATE_DELAY_MAX)
+        } else {
+            delay / 4
+        };
         tokio::select! {
             changed = published.changed() => changed.map_err(io::Error::other)?,
             _ = stream.read_u8() => return Ok(()),
@@ -119,19 +123,19 @@ impl Directory {
             self.0.iter().map(|(index, (digest, _))| format!("{index}:{digest:x}")).collect();
         stream.write_all((known.join(" ") + "\n").as_bytes()).await?;
         // Apart until `end`: half a bucket must not be kept under the digest of the whole.
-        let (mut arriving, mut current) = (Self::default(), 0);
+        let (mut staged, mut current) = (Self::default(), 0);
         loop {
             let line = read_line(&mut stream).await?;
             if let Some((index, digest)) =
                 line.strip_prefix("bucket ").and_then(|rest| parse_bucket(rest, ' '))
             {
                 current = index;
-                arriving.0.insert(index, (digest, Vec::new()));
+                staged.0.insert(index, (digest, Vec::new()));
             } else if let Some(line) = line.strip_prefix(' ') {
-                let bucket = arriving.0.get_mut(&current).filter(|(_, lines)| lines.len() < BUCKET_LINES_MAX);
+                let bucket = staged.0.get_mut(&current).filter(|(_, lines)| lines.len() < BUCKET_LINES_MAX);
                 bucket.ok_or(io::ErrorKind::InvalidData)?.1.push(line.to_owned());
             } else if line == "end" {
-                self.0.append(&mut arriving.0);
+                self.0.append(&mut staged.0);
                 updated(self);
             }
         }
@@ -185,10 +189,10 @@ mod tests {
     #[test]
     fn a_change_costs_one_bucket_and_none_costs_nothing() {
         let (mut published, mut digests) = (fleet(5000), [0; 256]);
-        published.update(&mut digests);
-        assert_eq!(fleet(5000).update(&mut digests), "end\n");
+        published.encode_update(&mut digests);
+        assert_eq!(fleet(5000).encode_update(&mut digests), "end\n");
         assert!(!published.set("device-7", Some("device-7 10.128.0.0/18".to_owned())));
         assert!(published.set("device-7", None));
-        assert!((100..1500).contains(&published.update(&mut digests).len()));
+        assert!((100..1500).contains(&published.encode_update(&mut digests).len()));
     }
 }

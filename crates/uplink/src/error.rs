@@ -4,10 +4,10 @@
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// This side has no connection to a master.
-    #[error("not connected to a master: {why}")]
+    #[error("not connected to a master: {reason}")]
     Offline {
         /// What became of the last attempt.
-        why: String,
+        reason: String,
     },
     /// The master is an older Coracle, or another Kubernetes.
     #[error("the master does not take uplinks")]
@@ -25,15 +25,15 @@ pub enum Error {
         node: String,
     },
     /// The caller may not open this stream, or has too many.
-    #[error("the master refuses: {why}")]
+    #[error("the master refuses: {reason}")]
     Refused {
         /// In the master's words.
-        why: String,
+        reason: String,
     },
 }
 
 impl From<h2::Error> for Error {
     fn from(error: h2::Error) -> Self {
-        Self::Offline { why: error.to_string() }
+        Self::Offline { reason: error.to_string() }
     }
 }

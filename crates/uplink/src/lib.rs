@@ -52,5 +52,5 @@ pub use error::Error;
 pub use hub::{Caller, Hub};
 pub use read_ahead::ReadAhead;
 pub use stream::{BoxIo, Io};
-pub use tcp::{API_SILENCE_MAX, SILENCE_MAX, connect};
+pub use tcp::{API_DEAD_PEER_TIMEOUT, DEAD_PEER_TIMEOUT, connect};
 pub use wire::{ALPN, Port};

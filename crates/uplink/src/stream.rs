@@ -38,7 +38,7 @@ impl Stream {
     }
 
     /// Keeps `guard` for as long as the stream.
-    pub(crate) fn holding(mut self, guard: impl Send + 'static) -> Self {
+    pub(crate) fn with_guard(mut self, guard: impl Send + 'static) -> Self {
         self.guard = Some(Box::new(guard));
         self
     }

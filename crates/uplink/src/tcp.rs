@@ -19,9 +19,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEPALIVE_PROBES: u32 = 2;
 /// How long a peer may acknowledge nothing where the link may be bad. Its probes are rarer than any heartbeat, so an
 /// uplink pays nothing for them.
-pub const SILENCE_MAX: Duration = Duration::from_secs(60);
+pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for an API server that is dialled directly: another one can take its place.
-pub const API_SILENCE_MAX: Duration = Duration::from_secs(6);
+pub const API_DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(6);
 
 static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
 
@@ -31,8 +31,8 @@ static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
 ///
 /// # Errors
 /// Why there is none; the text names the proxy where one was asked.
-pub async fn connect(url: Uri, silence_max: Duration) -> io::Result<TcpStream> {
-    let keepalive = silence_max / (KEEPALIVE_PROBES + 1);
+pub async fn connect(url: Uri, dead_peer_timeout: Duration) -> io::Result<TcpStream> {
+    let keepalive = dead_peer_timeout / (KEEPALIVE_PROBES + 1);
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
@@ -41,16 +41,20 @@ pub async fn connect(url: Uri, silence_max: Duration) -> io::Result<TcpStream> {
     tcp.set_keepalive_interval(Some(keepalive));
     tcp.set_keepalive_retries(Some(KEEPALIVE_PROBES));
     #[cfg(target_os = "linux")]
-    tcp.set_tcp_user_timeout(Some(silence_max));
+    tcp.set_tcp_user_timeout(Some(dead_peer_timeout));
     let proxy = PROXIES.intercept(&url).filter(|_| url.scheme_str() == Some("https") && !is_loopback(&url));
     let Some(proxy) = proxy else {
-        return tcp.call(url).await.map(TokioIo::into_inner).map_err(|error| io::Error::other(cause(&error)));
+        return tcp
+            .call(url)
+            .await
+            .map(TokioIo::into_inner)
+            .map_err(|error| io::Error::other(root_cause(&error)));
     };
     let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
     if let Some(credentials) = proxy.basic_auth() {
         tunnel = tunnel.with_auth(credentials.clone());
     }
-    let failed = |error| io::Error::other(format!("proxy {}: {}", proxy.uri(), cause(&error)));
+    let failed = |error| io::Error::other(format!("proxy {}: {}", proxy.uri(), root_cause(&error)));
     tunnel.call(url).await.map(TokioIo::into_inner).map_err(failed)
 }
 
@@ -65,7 +69,7 @@ pub(crate) fn bare_host(url: &Uri) -> &str {
 }
 
 /// The innermost cause, which says most.
-fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.last().unwrap_or(error).to_string()
 }

@@ -37,7 +37,7 @@ impl Cluster {
     }
 
     /// A master whose API says its address. It takes uplinks if it knows their `protocol`.
-    async fn master_of(&self, protocol: &[u8]) -> Master {
+    async fn master_with_alpn(&self, protocol: &[u8]) -> Master {
         let request =
             CertRequest { cn: "m".into(), org: None, sans: vec!["127.0.0.1".into()], usage: Usage::Server };
         let identity = tls::Identity::new(&self.0.issue(&request).unwrap()).unwrap();
@@ -51,9 +51,11 @@ impl Cluster {
         tokio::spawn(master.stop.clone().run_until_cancelled_owned(async move {
             while let Ok((socket, _)) = listener.accept().await {
                 let Ok(socket) = acceptor.accept(socket).await else { continue };
-                let name = coracle_pki::Subject::of(&socket.get_ref().1.peer_certificates().unwrap()[0])
-                    .unwrap()
-                    .user;
+                let name = coracle_pki::Subject::from_certificate(
+                    &socket.get_ref().1.peer_certificates().unwrap()[0],
+                )
+                .unwrap()
+                .user;
                 let caller = match name.as_str() {
                     "master" => Caller::Master,
                     "thief" => Caller::Refused("revoked".into()),
@@ -69,7 +71,7 @@ impl Cluster {
     }
 
     async fn master(&self) -> Master {
-        self.master_of(ALPN).await
+        self.master_with_alpn(ALPN).await
     }
 
     fn dial(&self, name: &str, masters: &[&Master]) -> Uplink {
@@ -98,7 +100,7 @@ async fn read_all(mut stream: BoxIo) -> Vec<u8> {
 }
 
 /// Waits until the API that an uplink leads to is this master's.
-async fn arrives_at(uplink: &Uplink, master: &Master) {
+async fn wait_for_master(uplink: &Uplink, master: &Master) {
     let arrived = async {
         while uplink.master() != Some(master.url()) {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -153,8 +155,8 @@ async fn a_reader_that_is_behind_stops_its_writer_and_nobody_else() {
         written += count.unwrap();
         assert!(written <= held_max);
     }
-    arrives_at(&a, &master).await;
-    arrives_at(&b, &master).await;
+    wait_for_master(&a, &master).await;
+    wait_for_master(&b, &master).await;
 }
 
 #[tokio::test]
@@ -163,7 +165,7 @@ async fn a_node_opens_only_networks_and_only_so_many() {
     let master = cluster.master().await;
     let (a, b) = (cluster.node("a", &[&master]).await, cluster.node("b", &[&master]).await);
     let _listeners = (b.listen(Port::Kubelet), b.listen(Port::Network));
-    let refusal = |why: &str| Some(Error::Refused { why: why.into() });
+    let refusal = |why: &str| Some(Error::Refused { reason: why.into() });
     assert_eq!(a.open("b", Port::Kubelet).await.err(), refusal("this caller may not open that stream"));
     let mut open = Vec::new();
     for _ in 0..4 {
@@ -173,7 +175,7 @@ async fn a_node_opens_only_networks_and_only_so_many() {
 
     let thief = cluster.dial("thief", &[&master]);
     assert!(thief.open_api().await.err().unwrap().to_string().ends_with("revoked"));
-    let mut kubelets = master.hub.kubelets(Duration::MAX);
+    let mut kubelets = master.hub.connected_kubelets(Duration::MAX);
     kubelets.sort();
     assert_eq!(kubelets, ["a", "b"]);
 }
@@ -197,16 +199,16 @@ async fn a_node_leaves_a_master_that_is_unready_and_one_that_dies() {
     masters.sort_by_key(|master| uplink.master() != Some(master.url()));
     let [first, second] = &masters;
     first.hub.set_ready(false);
-    arrives_at(&uplink, second).await;
+    wait_for_master(&uplink, second).await;
     // An unready master still relays.
     second.stop.cancel();
-    arrives_at(&uplink, first).await;
+    wait_for_master(&uplink, first).await;
 }
 
 #[tokio::test]
 async fn an_older_master_gets_plain_connections() {
     let cluster = Cluster::new();
-    let uplink = cluster.dial("a", &[&cluster.master_of(b"http/1.1").await]);
+    let uplink = cluster.dial("a", &[&cluster.master_with_alpn(b"http/1.1").await]);
     assert!(uplink.open_api().await.is_ok());
     assert_eq!(uplink.open("b", Port::Network).await.err(), Some(Error::Unsupported));
 }

@@ -77,8 +77,8 @@ impl Target {
             (Self::Node(node, _), StatusCode::NOT_FOUND) => Error::NotConnected { node: node.clone() },
             (Self::Node(node, _), StatusCode::GATEWAY_TIMEOUT) => Error::NoAnswer { node: node.clone() },
             (_, status) => {
-                let why = refusal.headers().get(REASON).and_then(|why| why.to_str().ok());
-                Error::Refused { why: why.map_or_else(|| status.to_string(), str::to_owned) }
+                let reason = refusal.headers().get(REASON).and_then(|reason| reason.to_str().ok());
+                Error::Refused { reason: reason.map_or_else(|| status.to_string(), str::to_owned) }
             }
         }
     }
@@ -100,18 +100,19 @@ impl fmt::Display for Target {
 }
 
 /// The answer that [`Target::error`] reads.
-pub(crate) fn refusal(error: &Error) -> Response<()> {
+pub(crate) fn error_response(error: &Error) -> Response<()> {
     let mut response = Response::new(());
-    let (status, why) = match error {
+    let (status, reason) = match error {
         Error::NotConnected { .. } => (StatusCode::NOT_FOUND, None),
         Error::NoAnswer { .. } => (StatusCode::GATEWAY_TIMEOUT, None),
-        Error::Refused { why } => (StatusCode::FORBIDDEN, Some(why.clone())),
+        Error::Refused { reason } => (StatusCode::FORBIDDEN, Some(reason.clone())),
         other => (StatusCode::BAD_GATEWAY, Some(other.to_string())),
     };
     *response.status_mut() = status;
     response.headers_mut().extend(
-        why.and_then(|why| HeaderValue::try_from(why).ok())
-            .map(|why| (http::HeaderName::from_static(REASON), why)),
+        reason
+            .and_then(|reason| HeaderValue::try_from(reason).ok())
+            .map(|reason| (http::HeaderName::from_static(REASON), reason)),
     );
     response
 }

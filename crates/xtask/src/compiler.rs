@@ -35,7 +35,7 @@ impl Compiler {
     ///
     /// # Errors
     /// What to install, when it is not there.
-    pub fn profile_merger(&self) -> Result<PathBuf> {
+    pub fn llvm_profdata(&self) -> Result<PathBuf> {
         let component = self.sysroot.join("lib/rustlib").join(&self.host).join("bin/llvm-profdata");
         let packaged = format!("llvm-profdata-{}", self.llvm);
         let path = std::env::var_os("PATH").unwrap_or_default();

@@ -65,27 +65,27 @@ fn optimise(root: &Path, compiler: &Compiler, subcommand: &str, target: &str) ->
     if !cfg!(target_os = "linux") || target != compiler.host {
         return compile(root, subcommand, target, Profile::Dist, OsStr::new(""));
     }
-    let counts = train(root, compiler)?;
-    let program = compile(root, subcommand, target, Profile::Dist, &flag("-Cprofile-use=", &counts))?;
-    check_counts_fit(compiler, &counts, &program.with_file_name("libcoracle.rlib"))?;
+    let profile_data = train(root, compiler)?;
+    let program = compile(root, subcommand, target, Profile::Dist, &flag("-Cprofile-use=", &profile_data))?;
+    check_profile_applied(compiler, &profile_data, &program.with_file_name("libcoracle.rlib"))?;
     Ok(program)
 }
 
 /// Counts are found by symbols, which have a hash of Cargo's settings. Where that differs between the two builds, the
 /// compiler ignores them all and says nothing.
-fn check_counts_fit(compiler: &Compiler, counts: &Path, library: &Path) -> Result<()> {
-    let mut show = Command::new(compiler.profile_merger()?);
-    let shown = show.args(["show", "--function", MANGLED_PATH]).arg(counts).output()?.stdout;
+fn check_profile_applied(compiler: &Compiler, profile_data: &Path, library: &Path) -> Result<()> {
+    let mut show = Command::new(compiler.llvm_profdata()?);
+    let listing = show.args(["show", "--function", MANGLED_PATH]).arg(profile_data).output()?.stdout;
     let code = std::fs::read(library).with_context(|| library.display().to_string())?;
     ensure!(
-        has_counted_symbol(&String::from_utf8_lossy(&shown), &String::from_utf8_lossy(&code)),
+        has_profiled_symbol(&String::from_utf8_lossy(&listing), &String::from_utf8_lossy(&code)),
         "the counts were not used: the two builds have different symbols; compare their `-C metadata`"
     );
     Ok(())
 }
 
 /// Whether `code` names one of our functions from a listing of `llvm-profdata show`.
-fn has_counted_symbol(listing: &str, code: &str) -> bool {
+fn has_profiled_symbol(listing: &str, code: &str) -> bool {
     let mut symbols = listing.lines().filter(|line| line.contains(MANGLED_PATH));
     symbols.any(|symbol| code.contains(symbol.trim().trim_end_matches(':')))
 }
@@ -112,13 +112,13 @@ fn portable_build(target: &str) -> Result<&'static str> {
 
 /// Builds the program with counters, puts load on it, and answers the file with the counts.
 fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
-    let merger = compiler.profile_merger()?;
+    let profdata = compiler.llvm_profdata()?;
     let target = metadata(root)?.target_directory;
-    let counts = target.join("dist-counts");
-    remove_dir(&counts)?;
+    let profile_data = target.join("dist-counts");
+    remove_dir(&profile_data)?;
 
     let program =
-        compile(root, "build", &compiler.host, Profile::Dist, &flag("-Cprofile-generate=", &counts))?;
+        compile(root, "build", &compiler.host, Profile::Dist, &flag("-Cprofile-generate=", &profile_data))?;
     let (gateway, tools) = GATEWAY_BENCHMARK;
     let has_tools = tools.into_iter().all(crate::installed);
     if !has_tools {
@@ -130,10 +130,10 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
         run(command.env("CORACLE_BENCH_PROGRAM", &program).env("CORACLE_BENCH_RUNS", "1"), &arguments)?;
     }
     compile_modules(root, &program, &target.join("dist-images"))?;
-    let merged = counts.join("merged.profdata");
-    let status = Command::new(&merger).arg("merge").arg("-o").arg(&merged).arg(&counts).status();
-    if !status.with_context(|| merger.display().to_string())?.success() {
-        bail!("{} failed", merger.display());
+    let merged = profile_data.join("merged.profdata");
+    let status = Command::new(&profdata).arg("merge").arg("-o").arg(&merged).arg(&profile_data).status();
+    if !status.with_context(|| profdata.display().to_string())?.success() {
+        bail!("{} failed", profdata.display());
     }
     Ok(merged)
 }
@@ -196,8 +196,8 @@ mod tests {
     fn counts_fit_only_code_with_the_same_symbol_hashes() {
         let symbol = |hash: &str| format!("{MANGLED_PATH}17h{hash}E");
         let listing = format!("Counters:\n  {}:\n    Hash: 0x1\nFunctions shown: 1\n", symbol("aa"));
-        assert!(has_counted_symbol(&listing, &format!("\0{}\0", symbol("aa"))));
-        assert!(!has_counted_symbol(&listing, &format!("Counters\0{}\0", symbol("bb"))));
-        assert!(!has_counted_symbol("Functions shown: 0\n", &symbol("aa")));
+        assert!(has_profiled_symbol(&listing, &format!("\0{}\0", symbol("aa"))));
+        assert!(!has_profiled_symbol(&listing, &format!("Counters\0{}\0", symbol("bb"))));
+        assert!(!has_profiled_symbol("Functions shown: 0\n", &symbol("aa")));
     }
 }

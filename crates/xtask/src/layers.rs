@@ -116,10 +116,10 @@ struct Dependency {
 pub fn check(root: &Path) -> Result<()> {
     let metadata = metadata(root)?;
     let graph = graph(&metadata);
-    let mut complaints = judge(&graph);
-    complaints.extend(features_for_tests(&metadata));
-    if !complaints.is_empty() {
-        bail!("{}", complaints.join("\n"));
+    let mut violations = check_graph(&graph);
+    violations.extend(check_dev_features(&metadata));
+    if !violations.is_empty() {
+        bail!("{}", violations.join("\n"));
     }
     println!("layers: {} crates", graph.len());
     Ok(())
@@ -142,29 +142,29 @@ pub fn map(root: &Path) -> Result<String> {
     Ok(text)
 }
 
-fn judge(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
-    let mut complaints = Vec::new();
+fn check_graph(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+    let mut violations = Vec::new();
     for (name, dependencies) in graph {
         let Some((_, allowed)) = ALLOWED.iter().find(|(n, _)| n == name) else {
-            complaints.push(format!("{name}: has no place in xtask's table of layers"));
+            violations.push(format!("{name}: has no place in xtask's table of layers"));
             continue;
         };
         for dependency in dependencies {
             let ours = graph.contains_key(dependency);
             if ours && !allowed.contains(&"*") && !allowed.contains(&dependency.as_str()) {
-                complaints.push(format!("{name} must not know {dependency}"));
+                violations.push(format!("{name} must not know {dependency}"));
             }
             if CORES.contains(&name.as_str()) && IMPURE.contains(&dependency.as_str()) {
-                complaints.push(format!("{name} is a pure core and must not use {dependency}"));
+                violations.push(format!("{name} is a pure core and must not use {dependency}"));
             }
         }
     }
-    complaints
+    violations
 }
 
 /// A feature of our own that only tests ask for has its crate, and all above it, compiled once for the program and
 /// again for the tests.
-fn features_for_tests(metadata: &Metadata) -> impl Iterator<Item = String> {
+fn check_dev_features(metadata: &Metadata) -> impl Iterator<Item = String> {
     let is_ours = |name: &str| metadata.packages.iter().any(|package| package.name == name);
     let all = metadata.packages.iter().flat_map(|package| &package.dependencies);
     all.filter(move |it| it.kind.as_deref() == Some("dev") && is_ours(&it.name) && !it.features.is_empty())
@@ -200,7 +200,7 @@ fn graph(metadata: &Metadata) -> BTreeMap<String, BTreeSet<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{features_for_tests, judge};
+    use super::{check_dev_features, check_graph};
     use std::collections::{BTreeMap, BTreeSet};
 
     fn graph(edges: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
@@ -210,20 +210,20 @@ mod tests {
     #[test]
     fn edges_that_point_up_are_named() {
         let bad = graph(&[("coracle-kubelet", &["coracle-runtime"]), ("coracle-runtime", &[])]);
-        assert_eq!(judge(&bad), ["coracle-kubelet must not know coracle-runtime"]);
+        assert_eq!(check_graph(&bad), ["coracle-kubelet must not know coracle-runtime"]);
         let good = graph(&[("coracle-runtime", &["coracle-images", "tokio"]), ("coracle-images", &[])]);
-        assert!(judge(&good).is_empty());
+        assert!(check_graph(&good).is_empty());
     }
 
     #[test]
     fn cores_stay_pure() {
         let bad = graph(&[("coracle-plan", &["tokio"])]);
-        assert_eq!(judge(&bad), ["coracle-plan is a pure core and must not use tokio"]);
+        assert_eq!(check_graph(&bad), ["coracle-plan is a pure core and must not use tokio"]);
     }
 
     #[test]
     fn a_new_crate_needs_a_place() {
-        assert_eq!(judge(&graph(&[("coracle-new", &[])])).len(), 1);
+        assert_eq!(check_graph(&graph(&[("coracle-new", &[])])).len(), 1);
     }
 
     #[test]
@@ -231,6 +231,6 @@ mod tests {
         let dependency = |name| serde_json::json!({"name": name, "kind": "dev", "features": ["more"]});
         let package = serde_json::json!({"id": "a", "name": "a", "dependencies": [dependency("a"), dependency("tokio")]});
         let metadata = serde_json::json!({"packages": [package], "workspace_members": ["a"], "target_directory": ".", "build_directory": "."});
-        assert_eq!(features_for_tests(&serde_json::from_value(metadata).expect("metadata")).count(), 1);
+        assert_eq!(check_dev_features(&serde_json::from_value(metadata).expect("metadata")).count(), 1);
     }
 }

@@ -157,8 +157,8 @@ fn with_arguments(mut command: Command, root: &Path, arguments: &[&str]) -> Comm
     command.args(arguments).current_dir(root);
     // What cargo says of this program to it. Build scripts (ring's) would take it for theirs, and half the
     // tree would be built anew after each build that was started by hand.
-    let of_this = std::env::vars_os().map(|(name, _)| name);
-    for name in of_this
+    let variables = std::env::vars_os().map(|(name, _)| name);
+    for name in variables
         .filter(|name| name.to_string_lossy().starts_with("CARGO_PKG_") || name == "CARGO_MANIFEST_DIR")
     {
         command.env_remove(name);

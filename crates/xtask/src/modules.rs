@@ -13,7 +13,7 @@ type Uses = BTreeMap<String, BTreeSet<String>>;
 /// # Errors
 /// Lists every circle that has a folder in it.
 pub fn check(root: &Path) -> Result<()> {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for entry in std::fs::read_dir(root.join("crates")).context("crates")? {
         let entry = entry?;
         let (name, source) = (entry.file_name().to_string_lossy().into_owned(), entry.path().join("src"));
@@ -21,12 +21,12 @@ pub fn check(root: &Path) -> Result<()> {
             continue;
         }
         let (uses, folders) = read(&source)?;
-        let circles = circles(&uses, &folders);
-        complaints
-            .extend(circles.iter().map(|circle| format!("{name}: these modules know each other: {circle}")));
+        let cycles = find_cycles(&uses, &folders);
+        violations
+            .extend(cycles.iter().map(|cycle| format!("{name}: these modules know each other: {cycle}")));
     }
-    if !complaints.is_empty() {
-        bail!("{}", complaints.join("\n"));
+    if !violations.is_empty() {
+        bail!("{}", violations.join("\n"));
     }
     println!("modules: no circles");
     Ok(())
@@ -62,20 +62,20 @@ fn collect(path: &Path, used: &mut BTreeSet<String>) -> Result<()> {
         matches!(&*name, "tests" | "testing") || path.components().any(|c| c.as_os_str() == "tests");
     if path.extension().is_some_and(|e| e == "rs") && !is_for_tests {
         let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-        used.extend(names(&text));
+        used.extend(referenced_modules(&text));
     }
     Ok(())
 }
 
 /// The top modules that a file names after `crate::`, its tests and comments aside.
-fn names(text: &str) -> BTreeSet<String> {
+fn referenced_modules(text: &str) -> BTreeSet<String> {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let code: Vec<&str> = text.lines().map(|line| line.split("//").next().unwrap_or_default()).collect();
     let code = code.join(" ");
     let mut found = BTreeSet::new();
     for rest in code.split("crate::").skip(1) {
         match rest.strip_prefix('{') {
-            Some(list) => found.extend(first_words(list)),
+            Some(list) => found.extend(first_segments(list)),
             None => found.extend(word(rest)),
         }
     }
@@ -83,7 +83,7 @@ fn names(text: &str) -> BTreeSet<String> {
 }
 
 /// What each part of a list of paths begins with, up to the brace that ends it.
-fn first_words(list: &str) -> Vec<String> {
+fn first_segments(list: &str) -> Vec<String> {
     let (mut depth, mut found, mut begins) = (0, Vec::new(), true);
     for (at, letter) in list.char_indices() {
         match letter {
@@ -107,9 +107,9 @@ fn word(text: &str) -> Option<String> {
 }
 
 /// Groups of modules that reach each other and have a folder among them.
-fn circles(uses: &Uses, folders: &BTreeSet<String>) -> Vec<String> {
+fn find_cycles(uses: &Uses, folders: &BTreeSet<String>) -> Vec<String> {
     let reached: BTreeMap<&String, BTreeSet<&String>> =
-        uses.keys().map(|from| (from, reach(uses, from))).collect();
+        uses.keys().map(|from| (from, reachable(uses, from))).collect();
     let mut groups = BTreeSet::new();
     for (module, others) in &reached {
         let mutual = others.iter().copied().filter(|other| reached[*other].contains(module));
@@ -122,7 +122,7 @@ fn circles(uses: &Uses, folders: &BTreeSet<String>) -> Vec<String> {
 }
 
 /// Every module that one leads to.
-fn reach<'a>(uses: &'a Uses, from: &'a String) -> BTreeSet<&'a String> {
+fn reachable<'a>(uses: &'a Uses, from: &'a String) -> BTreeSet<&'a String> {
     let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
     while let Some(module) = open.pop() {
         for next in uses.get(module).into_iter().flatten() {
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn names_are_found_in_every_form() {
         let text = "use crate::{a::{x, y}, b};\n// crate::no\nfn f() { crate::c::g() }\n#[cfg(test)]\nmod tests {use crate::d;}";
-        assert_eq!(names(text), ["a", "b", "c"].map(str::to_owned).into());
+        assert_eq!(referenced_modules(text), ["a", "b", "c"].map(str::to_owned).into());
     }
 
     #[test]
@@ -150,7 +150,7 @@ mod tests {
         let uses: Uses = [("a", &["b"][..]), ("b", &["c"]), ("c", &["a"]), ("d", &["a"])]
             .map(|(name, used)| (name.to_owned(), set(used)))
             .into();
-        assert_eq!(circles(&uses, &set(&["b"])), ["a, b, c"]);
-        assert!(circles(&uses, &set(&["d"])).is_empty());
+        assert_eq!(find_cycles(&uses, &set(&["b"])), ["a, b, c"]);
+        assert!(find_cycles(&uses, &set(&["d"])).is_empty());
     }
 }

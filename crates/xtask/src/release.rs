@@ -13,7 +13,7 @@ use crate::layers::metadata;
 use crate::{dist, ui};
 
 /// After a triple: the program has no control plane.
-const AGENT: &str = "-agent";
+const AGENT_SUFFIX: &str = "-agent";
 
 /// `cargo xtask release`.
 #[derive(Args)]
@@ -54,9 +54,9 @@ impl Release {
             binaries.extend(dist::build_portable(root, &compiler, &targets)?);
         }
         for target in targets.iter().filter(|target| target.contains("-linux-")) {
-            binaries.push((format!("{target}{AGENT}"), dist::build_agent(root, target)?));
+            binaries.push((format!("{target}{AGENT_SUFFIX}"), dist::build_agent(root, target)?));
         }
-        let mut whole = binaries.iter().filter(|(target, _)| !target.ends_with(AGENT));
+        let mut whole = binaries.iter().filter(|(target, _)| !target.ends_with(AGENT_SUFFIX));
         whole.try_for_each(|(_, program)| check_console(root, program))?;
 
         let target_dir = metadata(root)?.target_directory;
@@ -80,7 +80,7 @@ impl Release {
 
 /// Processor and system of a target.
 fn platform(target: &str) -> &str {
-    target.trim_end_matches(AGENT).trim_end_matches("-gnu").trim_end_matches("-musl")
+    target.trim_end_matches(AGENT_SUFFIX).trim_end_matches("-gnu").trim_end_matches("-musl")
 }
 
 /// A program must have the console whose licences go with it. The page names the other files by their hashes.

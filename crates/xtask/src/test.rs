@@ -39,8 +39,8 @@ pub enum Build {
 ///
 /// # Errors
 /// When a test does not compile, or fails.
-pub fn cargo_test(root: &Path, build: Build, more: &[&str]) -> Result<()> {
-    let arguments = [&["test", "--release", "--workspace"], more].concat();
+pub fn cargo_test(root: &Path, build: Build, extra: &[&str]) -> Result<()> {
+    let arguments = [&["test", "--release", "--workspace"], extra].concat();
     let mut command = cargo_command(root, &[]);
     match build {
         Build::Incremental => configure_incremental(&mut command, &metadata(root)?),

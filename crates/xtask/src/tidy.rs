@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail};
 const FILE_LINES_MAX: usize = 800;
 
 /// The page that names a test for each thing that it promises, as `module::function`.
-const PROMISES: &str = "docs/threat-model.md";
+const THREAT_MODEL: &str = "docs/threat-model.md";
 
 /// Checks every Rust file of the workspace, and that the tests exist that [`PROMISES`] names.
 ///
@@ -19,47 +19,49 @@ pub fn check(root: &Path) -> Result<()> {
     for folder in ["crates", "tests"] {
         collect(&root.join(folder), &mut files)?;
     }
-    let (mut complaints, mut sources) = (Vec::new(), Vec::new());
+    let (mut violations, mut sources) = (Vec::new(), Vec::new());
     for file in &files {
         let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
         let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
-        complaints.extend(judge(&name, &text));
+        violations.extend(check_file(&name, &text));
         // A `mod.rs` is the module that its folder is called by.
         let named = if file.ends_with("mod.rs") { file.parent().unwrap_or(file) } else { file };
         let module = named.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         sources.push((module, text));
     }
-    let promises = root.join(PROMISES);
-    let text = std::fs::read_to_string(&promises).with_context(|| promises.display().to_string())?;
-    complaints.extend(unproven(&text, &sources));
-    if !complaints.is_empty() {
-        bail!("{}", complaints.join("\n"));
+    let threat_model = root.join(THREAT_MODEL);
+    let text = std::fs::read_to_string(&threat_model).with_context(|| threat_model.display().to_string())?;
+    violations.extend(missing_tests(&text, &sources));
+    if !violations.is_empty() {
+        bail!("{}", violations.join("\n"));
     }
     println!("tidy: {} files", files.len());
     Ok(())
 }
 
-fn judge(name: &str, text: &str) -> Vec<String> {
-    let mut complaints = Vec::new();
+fn check_file(name: &str, text: &str) -> Vec<String> {
+    let mut violations = Vec::new();
     if !text.starts_with("//!") {
-        complaints.push(format!("{name}: does not open with a //! contract"));
+        violations.push(format!("{name}: does not open with a //! contract"));
     }
     let lines = text.lines().take_while(|l| l.trim() != "#[cfg(test)]").count();
     let is_test = name.ends_with("tests.rs") || name.contains("/tests/");
     if lines > FILE_LINES_MAX && !is_test {
-        complaints.push(format!("{name}: {lines} lines, at most {FILE_LINES_MAX} make a file"));
+        violations.push(format!("{name}: {lines} lines, at most {FILE_LINES_MAX} make a file"));
     }
-    complaints
+    violations
 }
 
 /// The tests that a page names and nobody has written. `sources` are names and texts of modules.
-fn unproven(page: &str, sources: &[(String, String)]) -> Vec<String> {
+fn missing_tests(page: &str, sources: &[(String, String)]) -> Vec<String> {
     let named = page.split('`').skip(1).step_by(2).filter_map(|code| code.split_once("::"));
     let missing = named.filter(|(module, function)| {
         let start = format!("fn {function}(");
         !sources.iter().any(|(name, text)| name == module && text.contains(&start))
     });
-    missing.map(|(module, function)| format!("{PROMISES}: there is no test {module}::{function}")).collect()
+    missing
+        .map(|(module, function)| format!("{THREAT_MODEL}: there is no test {module}::{function}"))
+        .collect()
 }
 
 fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
@@ -76,26 +78,26 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{judge, unproven};
+    use super::{check_file, missing_tests};
 
     #[test]
     fn promises_need_tests() {
         let sources = [("a".to_owned(), "fn it_holds() {}".to_owned())];
-        assert!(unproven("- kept, see `a::it_holds` and `--flag`", &sources).is_empty());
-        assert_eq!(unproven("`a::it_holds` `b::it_holds`", &sources).len(), 1);
+        assert!(missing_tests("- kept, see `a::it_holds` and `--flag`", &sources).is_empty());
+        assert_eq!(missing_tests("`a::it_holds` `b::it_holds`", &sources).len(), 1);
     }
 
     #[test]
     fn a_module_without_contract_is_named() {
-        assert_eq!(judge("a.rs", "fn f() {}\n").len(), 1);
-        assert!(judge("a.rs", "//! Does a thing.\nfn f() {}\n").is_empty());
+        assert_eq!(check_file("a.rs", "fn f() {}\n").len(), 1);
+        assert!(check_file("a.rs", "//! Does a thing.\nfn f() {}\n").is_empty());
     }
 
     #[test]
     fn long_files_are_named_but_their_tests_do_not_count() {
         let long = format!("//! x\n{}", "// line\n".repeat(800));
-        assert_eq!(judge("a.rs", &long).len(), 1);
+        assert_eq!(check_file("a.rs", &long).len(), 1);
         let tested = format!("//! x\n#[cfg(test)]\n{}", "// line\n".repeat(900));
-        assert!(judge("a.rs", &tested).is_empty());
+        assert!(check_file("a.rs", &tested).is_empty());
     }
 }

@@ -55,19 +55,19 @@ fn npm(root: &Path, arguments: &[&str]) -> Result<()> {
 /// Makes `to` hold the files of `from`, without those that are there in gzip too; answers their size. The same files
 /// are not written again, since Cargo would rebuild the program.
 fn mirror(from: &Path, to: &Path) -> Result<usize> {
-    let (mut wanted, existing) = (files(from, Path::new(""))?, files(to, Path::new(""))?);
-    let packed = wanted.keys().filter(|path| path.extension().is_some_and(|ending| ending == "gz"));
+    let (mut desired, existing) = (files(from, Path::new(""))?, files(to, Path::new(""))?);
+    let packed = desired.keys().filter(|path| path.extension().is_some_and(|extension| extension == "gz"));
     for plain in packed.map(|path| path.with_extension("")).collect::<Vec<_>>() {
-        wanted.remove(&plain);
+        desired.remove(&plain);
     }
-    if wanted != existing {
+    if desired != existing {
         existing.keys().try_for_each(|path| fs::remove_file(to.join(path)))?;
-        for (path, bytes) in &wanted {
+        for (path, bytes) in &desired {
             fs::create_dir_all(to.join(path).parent().unwrap_or(to))?;
             fs::write(to.join(path), bytes)?;
         }
     }
-    Ok(wanted.values().map(Vec::len).sum())
+    Ok(desired.values().map(Vec::len).sum())
 }
 
 /// The files below `root/dir` that are not hidden, by their paths from `root`.

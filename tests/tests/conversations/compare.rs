@@ -8,31 +8,34 @@ use serde_json::{Map, Value};
 const SHOWN_CHARS: usize = 160;
 
 /// The words that a replay has put in: `ns` and `id`, and what steps have saved.
-pub(super) type Words = BTreeMap<String, Value>;
+pub(super) type Variables = BTreeMap<String, Value>;
 
 /// Puts words in the place of `${word}`. A text that is nothing else becomes the word's value.
-pub(super) fn filled(value: &Value, words: &Words) -> Value {
+pub(super) fn substitute(value: &Value, variables: &Variables) -> Value {
     match value {
         Value::String(text) => {
             let whole = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
-            match whole.and_then(|name| words.get(name)) {
-                Some(word) => word.clone(),
-                None => filled_text(text, words).into(),
+            match whole.and_then(|name| variables.get(name)) {
+                Some(variable) => variable.clone(),
+                None => substitute_text(text, variables).into(),
             }
         }
-        Value::Array(items) => items.iter().map(|item| filled(item, words)).collect(),
+        Value::Array(items) => items.iter().map(|item| substitute(item, variables)).collect(),
         Value::Object(members) => Value::Object(
-            members.iter().map(|(key, member)| (filled_text(key, words), filled(member, words))).collect(),
+            members
+                .iter()
+                .map(|(key, member)| (substitute_text(key, variables), substitute(member, variables)))
+                .collect(),
         ),
         other => other.clone(),
     }
 }
 
 /// As [`filled`], of a text.
-pub(super) fn filled_text(text: &str, words: &Words) -> String {
-    words.iter().fold(text.to_owned(), |text, (name, word)| {
-        let word = word.as_str().map_or_else(|| word.to_string(), str::to_owned);
-        text.replace(&format!("${{{name}}}"), &word)
+pub(super) fn substitute_text(text: &str, variables: &Variables) -> String {
+    variables.iter().fold(text.to_owned(), |text, (name, variable)| {
+        let variable = variable.as_str().map_or_else(|| variable.to_string(), str::to_owned);
+        text.replace(&format!("${{{name}}}"), &variable)
     })
 }
 
@@ -62,21 +65,21 @@ pub(super) fn remove(value: &mut Value, path: &[&str]) {
 }
 
 /// An answer without what is each server's own: ids, versions, times, generated names, and texts for people.
-pub(super) fn normalized(value: &Value, words: &Words) -> Value {
-    normalize(value, words, "", "")
+pub(super) fn normalized(value: &Value, variables: &Variables) -> Value {
+    normalize(value, variables, "", "")
 }
 
-fn normalize(value: &Value, words: &Words, key: &str, parent: &str) -> Value {
+fn normalize(value: &Value, variables: &Variables, key: &str, parent: &str) -> Value {
     match value {
-        Value::Object(members) => normalize_object(members, words, key, parent),
-        Value::Array(items) => items.iter().map(|item| normalize(item, words, key, key)).collect(),
+        Value::Object(members) => normalize_object(members, variables, key, parent),
+        Value::Array(items) => items.iter().map(|item| normalize(item, variables, key, key)).collect(),
         Value::String(text) if is_time(text) => "<time>".into(),
-        Value::String(text) => hidden(text, words).into(),
+        Value::String(text) => mask_generated(text, variables).into(),
         other => other.clone(),
     }
 }
 
-fn normalize_object(members: &Map<String, Value>, words: &Words, key: &str, parent: &str) -> Value {
+fn normalize_object(members: &Map<String, Value>, variables: &Variables, key: &str, parent: &str) -> Value {
     let is_status =
         members.get("kind").is_some_and(|kind| kind == "Status") && members.contains_key("status");
     let has_texts = |name: &str| matches!(name, "causes" | "conditions");
@@ -94,7 +97,7 @@ fn normalize_object(members: &Map<String, Value>, words: &Words, key: &str, pare
         };
         // A name may be a pointer, where a step looks at some fields only.
         let last = name.rsplit('/').next().unwrap_or_default();
-        out.insert(hidden(name, words), normalize(&member, words, last, key));
+        out.insert(mask_generated(name, variables), normalize(&member, variables, last, key));
     }
     Value::Object(out)
 }
@@ -110,10 +113,10 @@ fn with_generated_name(mut metadata: Map<String, Value>) -> Map<String, Value> {
 }
 
 /// Puts the names of the two words that each replay makes up in their place.
-fn hidden(text: &str, words: &Words) -> String {
+fn mask_generated(text: &str, variables: &Variables) -> String {
     ["ns", "id"].into_iter().fold(text.to_owned(), |text, name| {
-        match words.get(name).and_then(Value::as_str) {
-            Some(word) => text.replace(word, &format!("${{{name}}}")),
+        match variables.get(name).and_then(Value::as_str) {
+            Some(variable) => text.replace(variable, &format!("${{{name}}}")),
             None => text,
         }
     })

@@ -27,11 +27,11 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct Server {
     address: String,
     administrator: Arc<ClientConfig>,
-    anybody: Arc<ClientConfig>,
+    anonymous: Arc<ClientConfig>,
 }
 
 /// What a server answered.
-pub(super) struct Answer {
+pub(super) struct ApiResponse {
     pub(super) code: u16,
     /// JSON, or the text itself where it is none.
     pub(super) body: Value,
@@ -40,7 +40,7 @@ pub(super) struct Answer {
 
 impl Server {
     /// That of a kubeconfig which holds its certificates.
-    pub(super) fn of(kubeconfig: &Path) -> Result<Self> {
+    pub(super) fn from_kubeconfig(kubeconfig: &Path) -> Result<Self> {
         let config = Kubeconfig::read_from(kubeconfig)?;
         let cluster = config.clusters.into_iter().next().and_then(|one| one.cluster).context("no cluster")?;
         let user = config.auth_infos.into_iter().next().and_then(|one| one.auth_info).context("no user")?;
@@ -56,7 +56,7 @@ impl Server {
         Ok(Self {
             address: url.trim_start_matches("https://").to_owned(),
             administrator: Arc::new(tls::client(Some(&credential), &authority)?),
-            anybody: Arc::new(tls::client(None, &authority)?),
+            anonymous: Arc::new(tls::client(None, &authority)?),
         })
     }
 
@@ -70,7 +70,7 @@ impl Server {
         body: Option<String>,
     ) -> Result<Response<Incoming>> {
         let has = |name: &http::HeaderName| headers.keys().any(|key| key.eq_ignore_ascii_case(name.as_str()));
-        let config = if has(&AUTHORIZATION) { &self.anybody } else { &self.administrator };
+        let config = if has(&AUTHORIZATION) { &self.anonymous } else { &self.administrator };
         let stream = TcpStream::connect(&self.address).await?;
         let stream =
             TlsConnector::from(config.clone()).connect(ServerName::try_from("127.0.0.1")?, stream).await?;
@@ -100,11 +100,11 @@ impl Server {
         path: &str,
         headers: &Map<String, Value>,
         body: Option<String>,
-    ) -> Result<Answer> {
+    ) -> Result<ApiResponse> {
         let answer = self.send(method, path, headers, body).await?;
         let (code, warnings) = (answer.status().as_u16(), answer.headers().get_all(WARNING).iter().count());
         let body = tokio::time::timeout(TIMEOUT, answer.into_body().collect()).await??.to_bytes();
         let text = || Value::String(String::from_utf8_lossy(&body).into_owned());
-        Ok(Answer { code, body: serde_json::from_slice(&body).unwrap_or_else(|_| text()), warnings })
+        Ok(ApiResponse { code, body: serde_json::from_slice(&body).unwrap_or_else(|_| text()), warnings })
     }
 }

@@ -20,23 +20,23 @@ use anyhow::{Context as _, Result, ensure};
 use http_body_util::BodyExt as _;
 use serde_json::{Map, Value, json};
 
-use super::compare::{Words, differences, filled, filled_text, normalized, remove};
-use super::server::{Answer, Server};
+use super::compare::{Variables, differences, normalized, remove, substitute, substitute_text};
+use super::server::{ApiResponse, Server};
 
 /// Pause between the tries of a step.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long the events of a watch may take after its last step, in seconds.
 const EVENTS_WAIT_S: f64 = 8.0;
 
 /// Replays a conversation; answers where it differs.
 pub(super) async fn replay(server: &Server, file: &Path) -> Result<Vec<String>> {
     let conversation: Value = serde_json::from_slice(&std::fs::read(file)?)?;
-    let word: String = uuid(8);
-    let mut words = Words::from([
+    let word: String = random_letters(8);
+    let mut variables = Variables::from([
         ("ns".to_owned(), json!(format!("g-{word}"))),
         ("id".to_owned(), json!(format!("x{}", word.chars().rev().collect::<String>()))),
     ]);
-    let namespace = filled_text("${ns}", &words);
+    let namespace = substitute_text("${ns}", &variables);
     let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
     let none = Map::new();
     let made = server.call("POST", "/api/v1/namespaces", &none, Some(body.to_string())).await?;
@@ -50,9 +50,9 @@ pub(super) async fn replay(server: &Server, file: &Path) -> Result<Vec<String>> 
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
-    let found = run_all(server, steps(&conversation, "steps"), &mut words, "step ").await;
+    let found = run_all(server, steps(&conversation, "steps"), &mut variables, "step ").await;
     for cleanup in steps(&conversation, "cleanup") {
-        let (method, path) = request_line(cleanup, &words)?;
+        let (method, path) = request_line(cleanup, &variables)?;
         server.call(&method, &path, &none, None).await?;
     }
     server.call("DELETE", &format!("/api/v1/namespaces/{namespace}"), &none, None).await?;
@@ -60,7 +60,7 @@ pub(super) async fn replay(server: &Server, file: &Path) -> Result<Vec<String>> 
 }
 
 /// Random lower-case letters.
-fn uuid(length: usize) -> String {
+fn random_letters(length: usize) -> String {
     let mut bytes = vec![0; length];
     // A name that is taken shows as a namespace that cannot be made.
     let _ = ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes);
@@ -71,7 +71,12 @@ fn steps<'a>(of: &'a Value, key: &str) -> &'a [Value] {
     of.get(key).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-async fn run_all(server: &Server, steps: &[Value], words: &mut Words, trail: &str) -> Result<Vec<String>> {
+async fn run_all(
+    server: &Server,
+    steps: &[Value],
+    variables: &mut Variables,
+    trail: &str,
+) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for (at, step) in steps.iter().enumerate() {
         let trail = format!("{trail}{}", at + 1);
@@ -79,9 +84,9 @@ async fn run_all(server: &Server, steps: &[Value], words: &mut Words, trail: &st
             tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
             Vec::new()
         } else if step.get("watch").is_some() {
-            Box::pin(watch(server, step, words, &trail)).await?
+            Box::pin(watch(server, step, variables, &trail)).await?
         } else {
-            call(server, step, words).await?
+            call(server, step, variables).await?
         };
         let what = step.get("do").or(step.get("watch")).and_then(Value::as_str).unwrap_or_default();
         found.extend(differing.into_iter().map(|why| format!("{trail} {what}: {why}")));
@@ -89,58 +94,62 @@ async fn run_all(server: &Server, steps: &[Value], words: &mut Words, trail: &st
     Ok(found)
 }
 
-fn request_line(line: &Value, words: &Words) -> Result<(String, String)> {
-    let line = filled_text(line.as_str().context("a step has no request")?, words);
+fn request_line(line: &Value, variables: &Variables) -> Result<(String, String)> {
+    let line = substitute_text(line.as_str().context("a step has no request")?, variables);
     let (method, path) = line.split_once(' ').context("a request has no path")?;
     Ok((method.to_owned(), path.to_owned()))
 }
 
-fn headers(step: &Value, words: &Words) -> Map<String, Value> {
-    match filled(&step["headers"], words) {
+fn headers(step: &Value, variables: &Variables) -> Map<String, Value> {
+    match substitute(&step["headers"], variables) {
         Value::Object(headers) => headers,
         _ => Map::new(),
     }
 }
 
-async fn call(server: &Server, step: &Value, words: &mut Words) -> Result<Vec<String>> {
-    let (method, path) = request_line(&step["do"], words)?;
-    let headers = headers(step, words);
+async fn call(server: &Server, step: &Value, variables: &mut Variables) -> Result<Vec<String>> {
+    let (method, path) = request_line(&step["do"], variables)?;
+    let headers = headers(step, variables);
     let body = match (step.get("text"), step.get("body")) {
-        (Some(text), _) => Some(filled_text(text.as_str().unwrap_or_default(), words)),
-        (_, Some(body)) => Some(filled(body, words).to_string()),
+        (Some(text), _) => Some(substitute_text(text.as_str().unwrap_or_default(), variables)),
+        (_, Some(body)) => Some(substitute(body, variables).to_string()),
         _ => None,
     };
     let mut tries = step["retry"].as_u64().unwrap_or_default();
-    let (answer, mut found) = loop {
-        let answer = server.call(&method, &path, &headers, body.clone()).await?;
-        let found = differences(&step["expect"], &seen(step, &answer, words), "");
+    let (response, mut found) = loop {
+        let response = server.call(&method, &path, &headers, body.clone()).await?;
+        let found = differences(&step["expect"], &comparable(step, &response, variables), "");
         if found.is_empty() || tries == 0 {
-            break (answer, found);
+            break (response, found);
         }
         tries -= 1;
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     };
     for (name, pointer) in step["save"].as_object().into_iter().flatten() {
-        match answer.body.pointer(pointer.as_str().unwrap_or_default()) {
-            Some(value) => drop(words.insert(name.clone(), value.clone())),
-            None => found.push(format!("there is no {pointer} to save: {}", answer.body)),
+        match response.body.pointer(pointer.as_str().unwrap_or_default()) {
+            Some(value) => drop(variables.insert(name.clone(), value.clone())),
+            None => found.push(format!("there is no {pointer} to save: {}", response.body)),
         }
     }
     Ok(found)
 }
 
 /// What is compared of an answer.
-fn seen(step: &Value, answer: &Answer, words: &Words) -> Value {
-    let mut seen = json!({"code": answer.code, "body": seen_body(step, &answer.body, words)});
-    if answer.warnings > 0 {
-        seen["warnings"] = answer.warnings.into();
+fn comparable(step: &Value, response: &ApiResponse, variables: &Variables) -> Value {
+    let mut seen = json!({"code": response.code, "body": comparable_body(step, &response.body, variables)});
+    if response.warnings > 0 {
+        seen["warnings"] = response.warnings.into();
     }
     seen
 }
 
-fn seen_body(step: &Value, body: &Value, words: &Words) -> Value {
+fn comparable_body(step: &Value, body: &Value, variables: &Variables) -> Value {
     let texts = |key: &str| -> Vec<String> {
-        steps(step, key).iter().filter_map(Value::as_str).map(|text| filled_text(text, words)).collect()
+        steps(step, key)
+            .iter()
+            .filter_map(Value::as_str)
+            .map(|text| substitute_text(text, variables))
+            .collect()
     };
     let mut body = body.clone();
     if step.get("only").is_some() {
@@ -153,18 +162,18 @@ fn seen_body(step: &Value, body: &Value, words: &Words) -> Value {
     for pointer in texts("ignore") {
         remove(&mut body, &pointer.split('/').skip(1).collect::<Vec<_>>());
     }
-    normalized(&body, words)
+    normalized(&body, variables)
 }
 
-async fn watch(server: &Server, step: &Value, words: &mut Words, trail: &str) -> Result<Vec<String>> {
-    let path = filled_text(step["watch"].as_str().unwrap_or_default(), words);
+async fn watch(server: &Server, step: &Value, variables: &mut Variables, trail: &str) -> Result<Vec<String>> {
+    let path = substitute_text(step["watch"].as_str().unwrap_or_default(), variables);
     let path = format!("{path}{}watch=true&timeoutSeconds=20", if path.contains('?') { '&' } else { '?' });
-    let answer = server.send("GET", &path, &headers(step, words), None).await?;
-    if answer.status() != 200 {
-        return Ok(differences(&step["expect"], &json!({"code": answer.status().as_u16()}), ""));
+    let response = server.send("GET", &path, &headers(step, variables), None).await?;
+    if response.status() != 200 {
+        return Ok(differences(&step["expect"], &json!({"code": response.status().as_u16()}), ""));
     }
     let count = usize::try_from(step["count"].as_u64().unwrap_or_default())?;
-    let mut body = answer.into_body();
+    let mut body = response.into_body();
     let reading = tokio::spawn(async move {
         let (mut lines, mut events) = (Vec::new(), Vec::new());
         while let Some(Ok(frame)) = body.frame().await {
@@ -180,12 +189,12 @@ async fn watch(server: &Server, step: &Value, words: &mut Words, trail: &str) ->
         events.truncate(count);
         events
     });
-    let mut found = run_all(server, steps(step, "during"), words, &format!("{trail}.")).await?;
+    let mut found = run_all(server, steps(step, "during"), variables, &format!("{trail}.")).await?;
     let patience = Duration::from_secs_f64(step["wait"].as_f64().unwrap_or(EVENTS_WAIT_S));
     let events = tokio::time::timeout(patience, reading).await.context("the watch told too little")??;
-    let seen = events
-        .iter()
-        .map(|event| json!({"type": event["type"], "object": seen_body(step, &event["object"], words)}));
+    let seen = events.iter().map(
+        |event| json!({"type": event["type"], "object": comparable_body(step, &event["object"], variables)}),
+    );
     found.extend(differences(&step["expect"]["events"], &seen.collect(), ""));
     Ok(found)
 }

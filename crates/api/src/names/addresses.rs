@@ -13,13 +13,13 @@ const CIDR_RULE: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:d
 
 /// An IP address in an old field.
 pub fn ip(text: &str) -> Vec<String> {
-    let why = match (text.parse::<IpAddr>(), parse_ip(text)) {
+    let message = match (text.parse::<IpAddr>(), parse_ip(text)) {
         (Ok(ip), _) if is_mapped(ip) => "must not be an IPv4-mapped IPv6 address",
         (Ok(_), _) => return Vec::new(),
         (Err(_), Some(_)) => "must not have leading 0s",
         (Err(_), None) => IP_RULE,
     };
-    vec![why.to_owned()]
+    vec![message.to_owned()]
 }
 
 /// An IP address in a newer field, which has to be written in the one standard way.
@@ -30,13 +30,13 @@ pub fn canonical_ip(text: &str) -> Vec<String> {
 /// A range of addresses in an old field.
 pub fn cidr(text: &str) -> Vec<String> {
     let Some(range) = Cidr::parse(text) else { return vec![CIDR_RULE.to_owned()] };
-    let why = match () {
+    let message = match () {
         () if !is_plain(text) => "must not have leading 0s in IP or prefix length",
         () if is_mapped(range.address) => "must not have an IPv4-mapped IPv6 address",
         () if range.network() != range => "must not have bits set beyond the prefix length",
         () => return Vec::new(),
     };
-    vec![why.to_owned()]
+    vec![message.to_owned()]
 }
 
 /// A range of addresses in a newer field, which has to be written in the one standard way.
@@ -54,7 +54,7 @@ fn canonical(text: &str, errors: Vec<String>, value: Option<impl fmt::Display>) 
 }
 
 /// An address that a Service may send traffic to: none that means a host to itself or a link.
-pub fn ordinary_ip(text: &str) -> Vec<String> {
+pub fn non_special_ip(text: &str) -> Vec<String> {
     let Some(address) = parse_ip(text) else {
         return vec!["must be a valid IP address".to_owned()];
     };
@@ -80,34 +80,34 @@ pub fn ordinary_ip(text: &str) -> Vec<String> {
 }
 
 /// What clients are warned of who write an address in an odd way in an old field at `place`.
-pub fn ip_warning(text: &str, place: impl fmt::Display) -> Option<String> {
+pub fn ip_warning(text: &str, path: impl fmt::Display) -> Option<String> {
     let ip = parse_ip(text)?;
     let standard = ip.to_canonical().to_string();
     if text.parse::<IpAddr>().is_err() || is_mapped(ip) {
-        return Some(format!("{place}: non-standard IP address {text:?} is invalid: use {standard:?}"));
+        return Some(format!("{path}: non-standard IP address {text:?} is invalid: use {standard:?}"));
     }
     (ip.is_ipv6() && standard != text).then(|| {
-        format!("{place}: IPv6 address {text:?} should be in RFC 5952 canonical format ({standard:?})")
+        format!("{path}: IPv6 address {text:?} should be in RFC 5952 canonical format ({standard:?})")
     })
 }
 
 /// What clients are warned of who write a range in an odd way in an old field at `place`.
-pub fn cidr_warnings(text: &str, place: impl fmt::Display) -> Vec<String> {
+pub fn cidr_warnings(text: &str, path: impl fmt::Display) -> Vec<String> {
     let Some(range) = Cidr::parse(text) else { return Vec::new() };
     let (network, mut out) = (range.network(), Vec::new());
     if network != range {
         let one = range.host();
         out.push(format!(
-            "{place}: CIDR value {text:?} is ambiguous in this context (should be \"{network}\" or \"{one}\"?)"
+            "{path}: CIDR value {text:?} is ambiguous in this context (should be \"{network}\" or \"{one}\"?)"
         ));
     }
     if !is_plain(text) || is_mapped(range.address) {
         let standard = network.unmapped();
-        out.push(format!("{place}: non-standard CIDR value {text:?} is invalid: use \"{standard}\""));
+        out.push(format!("{path}: non-standard CIDR value {text:?} is invalid: use \"{standard}\""));
     }
     if out.is_empty() && range.address.is_ipv6() && range.to_string() != text {
         out.push(format!(
-            "{place}: IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{range}\")"
+            "{path}: IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{range}\")"
         ));
     }
     out
@@ -115,7 +115,7 @@ pub fn cidr_warnings(text: &str, place: impl fmt::Display) -> Vec<String> {
 
 /// An address as kube-apiserver reads it: zeros before a number mean nothing.
 pub fn parse_ip(text: &str) -> Option<IpAddr> {
-    text.parse().ok().or_else(|| without_zeros(text).parse().ok())
+    text.parse().ok().or_else(|| strip_leading_zeros(text).parse().ok())
 }
 
 /// A range of addresses: one of them, and how many bits all have in common.
@@ -141,12 +141,12 @@ impl Cidr {
     pub fn network(self) -> Self {
         let address = match self.address {
             IpAddr::V4(ip) => {
-                let kept = u32::MAX.checked_shl(32 - self.bits).unwrap_or(0);
-                IpAddr::V4(Ipv4Addr::from(u32::from(ip) & kept))
+                let mask = u32::MAX.checked_shl(32 - self.bits).unwrap_or(0);
+                IpAddr::V4(Ipv4Addr::from(u32::from(ip) & mask))
             }
             IpAddr::V6(ip) => {
-                let kept = u128::MAX.checked_shl(128 - self.bits).unwrap_or(0);
-                IpAddr::V6(Ipv6Addr::from(u128::from(ip) & kept))
+                let mask = u128::MAX.checked_shl(128 - self.bits).unwrap_or(0);
+                IpAddr::V6(Ipv6Addr::from(u128::from(ip) & mask))
             }
         };
         Self { address, bits: self.bits }
@@ -158,7 +158,7 @@ impl Cidr {
     }
 
     /// Whether another range lies in this one and is smaller.
-    pub fn holds(self, other: Self) -> bool {
+    pub fn strictly_contains(self, other: Self) -> bool {
         self.address.is_ipv4() == other.address.is_ipv4()
             && self.bits < other.bits
             && Self { address: other.address, bits: self.bits }.network() == self.network()
@@ -194,7 +194,7 @@ fn is_plain(cidr: &str) -> bool {
 }
 
 /// The address without the zeros before its numbers.
-fn without_zeros(address: &str) -> String {
+fn strip_leading_zeros(address: &str) -> String {
     let plain = |part: &str| {
         let rest = part.trim_start_matches('0');
         let is_zero = rest.len() < part.len() && !rest.starts_with(|c: char| c.is_ascii_hexdigit());
@@ -219,8 +219,8 @@ mod tests {
             ("::00001", "leading 0s"),
             ("::ffff:1.2.3.4", "IPv4-mapped"),
         ];
-        for (text, why) in rows {
-            assert!(matches!(&ip(text)[..], [one] if one.contains(why)), "{text}");
+        for (text, message) in rows {
+            assert!(matches!(&ip(text)[..], [one] if one.contains(message)), "{text}");
         }
         assert!(canonical_ip("2001:db8::1").is_empty());
         assert_eq!(canonical_ip("2001:DB8::1"), ["must be in canonical form (\"2001:db8::1\")"]);
@@ -240,8 +240,8 @@ mod tests {
             ("::ffff:1.2.3.4/128", "IPv4-mapped"),
             ("10.0.0.1/8", "bits set beyond"),
         ];
-        for (text, why) in rows {
-            assert!(matches!(&cidr(text)[..], [one] if one.contains(why)), "{text}");
+        for (text, message) in rows {
+            assert!(matches!(&cidr(text)[..], [one] if one.contains(message)), "{text}");
         }
         assert_eq!(canonical_cidr("2001:DB8::/64"), ["must be in canonical form (\"2001:db8::/64\")"]);
     }
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_range_holds_smaller_ones() {
-        let holds = |a: &str, b: &str| Cidr::parse(a).unwrap().holds(Cidr::parse(b).unwrap());
+        let holds = |a: &str, b: &str| Cidr::parse(a).unwrap().strictly_contains(Cidr::parse(b).unwrap());
         assert!(holds("192.0.2.0/24", "192.0.2.64/26") && holds("0.0.0.0/0", "10.0.0.0/8"));
         assert!(holds("2001:db8::/32", "2001:db8:1::/48"));
         for (a, b) in

@@ -39,7 +39,7 @@ fn walk(
     schema: &'static Schema,
     message: &'static Message,
     seen: &mut Vec<&'static str>,
-    complaints: &mut Vec<String>,
+    mismatches: &mut Vec<String>,
 ) {
     if seen.contains(&message.name) {
         return;
@@ -52,7 +52,7 @@ fn walk(
             continue;
         }
         let Some(found) = known.get(&*field.name) else {
-            complaints.push(format!("{} {}", message.name, field.name));
+            mismatches.push(format!("{} {}", message.name, field.name));
             continue;
         };
         let (shape, value) = match field.schema() {
@@ -63,10 +63,10 @@ fn walk(
             one => (Shape::One, one),
         };
         if shape != found.shape || !agrees(value, found.ty) {
-            complaints.push(format!("{} {}: {:?} {:?}", message.name, field.name, found.shape, found.ty));
+            mismatches.push(format!("{} {}: {:?} {:?}", message.name, field.name, found.shape, found.ty));
         }
         if let Type::Message(_) = found.ty {
-            walk(value, found.ty.message().unwrap(), seen, complaints);
+            walk(value, found.ty.message().unwrap(), seen, mismatches);
         }
     }
 }
@@ -94,14 +94,14 @@ fn agrees(schema: &Schema, ty: Type) -> bool {
 
 #[test]
 fn every_field_of_every_kind_has_a_number_and_its_type() {
-    let (mut seen, mut complaints) = (Vec::new(), Vec::new());
+    let (mut seen, mut mismatches) = (Vec::new(), Vec::new());
     for row in resource::builtin() {
         let parts = row.subresources.iter().filter(|part| !part.version.is_empty());
         let parts = parts.map(|part| resource::Resource::definition(&part.group, &part.version, &part.kind));
         for definition in parts.chain([row.schema.to_string()]) {
             let Some(schema) = schema::builtin(&definition) else { continue };
             let message = message(&definition).unwrap_or_else(|| panic!("{definition} has no message"));
-            walk(schema, message, &mut seen, &mut complaints);
+            walk(schema, message, &mut seen, &mut mismatches);
         }
     }
     for meta in ["DeleteOptions", "ListMeta", "Status"] {
@@ -110,12 +110,12 @@ fn every_field_of_every_kind_has_a_number_and_its_type() {
             schema::builtin(&definition).unwrap(),
             message(&definition).unwrap(),
             &mut seen,
-            &mut complaints,
+            &mut mismatches,
         );
     }
-    complaints.sort();
-    complaints.dedup();
-    assert_eq!(complaints, UNNUMBERED);
+    mismatches.sort();
+    mismatches.dedup();
+    assert_eq!(mismatches, UNNUMBERED);
     assert!(seen.len() > 400, "{}", seen.len());
 }
 
@@ -137,10 +137,10 @@ fn the_table_reads_whole() {
 fn stored_kinds_have_lists() {
     for row in resource::builtin().iter().filter(|row| row.is_stored()) {
         let version = row.api_version();
-        let list = of_kind(&version, &row.list_kind).unwrap_or_else(|| panic!("{}", row.list_kind));
+        let list = for_kind(&version, &row.list_kind).unwrap_or_else(|| panic!("{}", row.list_kind));
         let items = list.field(2).unwrap();
         assert_eq!((items.name, items.shape), ("items", Shape::List), "{}", list.name);
-        assert_eq!(items.ty.message().unwrap().name, of_kind(&version, &row.kind).unwrap().name);
+        assert_eq!(items.ty.message().unwrap().name, for_kind(&version, &row.kind).unwrap().name);
     }
 }
 
@@ -164,6 +164,6 @@ fn kinds_are_found_by_their_version() {
         ("apps/v1", "Lamp", None),
     ];
     for (version, kind, want) in rows {
-        assert_eq!(of_kind(version, kind).map(|message| message.name), want, "{version} {kind}");
+        assert_eq!(for_kind(version, kind).map(|message| message.name), want, "{version} {kind}");
     }
 }

@@ -8,7 +8,7 @@ use super::{Column, Resource, Scope, Str, Subresource};
 /// The verbs of a resource that is stored and can be changed.
 const VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 /// The verbs of a part that can be read and written.
-const PART_VERBS: &[&str] = &["get", "patch", "update"];
+const SUBRESOURCE_VERBS: &[&str] = &["get", "patch", "update"];
 
 fn strs(list: &[&'static str]) -> Vec<Str> {
     list.iter().copied().map(Borrowed).collect()
@@ -85,14 +85,14 @@ impl Resource {
     ) -> Self {
         // Discovery tells them by name.
         let at = self.subresources.partition_point(|before| *before.name < *name);
-        let part = Subresource {
+        let subresource = Subresource {
             name: Borrowed(name),
             group: Borrowed(group),
             version: Borrowed(version),
             kind: Borrowed(kind),
             verbs: strs(verbs),
         };
-        self.subresources.insert(at, part);
+        self.subresources.insert(at, subresource);
         self
     }
 
@@ -101,11 +101,11 @@ impl Resource {
             Borrowed(kind) => *kind,
             Str::Owned(_) => "",
         };
-        self.sub("status", ("", "", kind), PART_VERBS)
+        self.sub("status", ("", "", kind), SUBRESOURCE_VERBS)
     }
 
     pub(super) fn scale(self) -> Self {
-        self.sub("scale", ("autoscaling", "v1", "Scale"), PART_VERBS)
+        self.sub("scale", ("autoscaling", "v1", "Scale"), SUBRESOURCE_VERBS)
     }
 
     pub(super) fn columns(mut self, columns: &[(&'static str, &'static str, &'static str, u8)]) -> Self {

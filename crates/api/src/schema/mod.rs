@@ -19,7 +19,7 @@ pub use table::builtin;
 /// Fields up to which one is looked for from the first to the last: most names differ in their lengths already,
 /// which takes less time than to compare a few whole ones. No built-in kind has more; a custom resource may
 /// have thousands.
-const FEW_FIELDS_MAX: usize = 64;
+const LINEAR_SEARCH_MAX: usize = 64;
 
 /// The JSON type of a value, with the two unions that Kubernetes has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -243,7 +243,7 @@ impl Field {
 impl Schema {
     /// The field called `name`.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        if self.fields.len() <= FEW_FIELDS_MAX {
+        if self.fields.len() <= LINEAR_SEARCH_MAX {
             return self.fields.iter().find(|field| *field.name == *name);
         }
         self.fields.binary_search_by(|f| (*f.name).cmp(name)).ok().map(|i| &self.fields[i])

@@ -19,12 +19,12 @@ pub fn definitions() -> Map<String, Value> {
 /// `roots` and everything that they refer to, out of `definitions`.
 pub fn closure(definitions: &Map<String, Value>, roots: &[&str]) -> Map<String, Value> {
     let mut out = Map::new();
-    let mut wanted: BTreeSet<String> = roots.iter().map(|r| (*r).to_owned()).collect();
-    while let Some(name) = wanted.pop_first() {
+    let mut pending: BTreeSet<String> = roots.iter().map(|r| (*r).to_owned()).collect();
+    while let Some(name) = pending.pop_first() {
         let Some(definition) = definitions.get(&name) else { continue };
         references(definition, &mut |target: &str| {
             if target != name && !out.contains_key(target) {
-                wanted.insert(target.to_owned());
+                pending.insert(target.to_owned());
             }
         });
         out.insert(name, definition.clone());

@@ -51,16 +51,16 @@ impl Plugin for Certificates {
             "status" => return Ok(()),
             _ => return check_subject(attributes, signer, meta::text(spec, "request")),
         };
-        if may(handles, attributes.user, verb, signer).await {
+        if is_authorized_for_signer(handles, attributes.user, verb, signer).await {
             return Ok(());
         }
-        let why = format!("user not permitted to {doing} requests with signerName {signer:?}");
-        Err(attributes.forbidden(why))
+        let message = format!("user not permitted to {doing} requests with signerName {signer:?}");
+        Err(attributes.forbidden(message))
     }
 }
 
 /// Whether a user may do something for a signer, or for all signers of its domain.
-async fn may(handles: &Handles, user: &UserInfo, verb: &str, signer: &str) -> bool {
+async fn is_authorized_for_signer(handles: &Handles, user: &UserInfo, verb: &str, signer: &str) -> bool {
     let all = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     for name in [Some(signer), all.as_deref()].into_iter().flatten() {
         let target = Target::Resource {
@@ -81,8 +81,8 @@ fn check_subject(attributes: &Attributes<'_>, signer: &str, request: &str) -> Re
     if signer != SIGNER {
         return Ok(());
     }
-    match csr::requested(request).map(|requested| requested.groups) {
-        Err(why) => Err(attributes.forbidden(format!("failed to parse CSR: {why}"))),
+    match csr::parse_identity(request).map(|requested| requested.groups) {
+        Err(message) => Err(attributes.forbidden(format!("failed to parse CSR: {message}"))),
         Ok(groups) if groups.iter().any(|group| group == UserInfo::MASTERS) => Err(attributes
             .forbidden(format!("use of {SIGNER} signer with {} group is not allowed", UserInfo::MASTERS))),
         Ok(_) => Ok(()),

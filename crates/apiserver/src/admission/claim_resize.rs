@@ -47,7 +47,7 @@ fn size(claim: &Value) -> Option<Quantity> {
 
 fn class(claim: &Value) -> &str {
     let named = claim.get("spec").map(|spec| text(spec, "storageClassName"));
-    meta::annotation(claim, default_storage_class::CLASS).or(named).unwrap_or_default()
+    meta::annotation(claim, default_storage_class::CLASS_ANNOTATION).or(named).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -59,7 +59,7 @@ mod tests {
     fn the_old_name_of_the_class_counts_first() {
         let mut claim = json!({"spec": {"storageClassName": "new"}});
         assert_eq!(class(&claim), "new");
-        claim["metadata"] = json!({"annotations": { default_storage_class::CLASS: "old" }});
+        claim["metadata"] = json!({"annotations": { default_storage_class::CLASS_ANNOTATION: "old" }});
         assert_eq!(class(&claim), "old");
     }
 }

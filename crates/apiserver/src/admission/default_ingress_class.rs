@@ -5,13 +5,13 @@ use coracle_api::meta;
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::{Attributes, Handles, Operation, Plugin, default_class, member};
+use crate::admission::{Attributes, Handles, Operation, Plugin, default_class, get_or_insert};
 
 const GROUP: &str = "networking.k8s.io";
 /// Marks the default class.
-const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
+const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 /// Names the class of an Ingress, as before there was a field.
-const CLASS: &str = "kubernetes.io/ingress.class";
+const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 /// The plugin.
 pub(super) struct DefaultIngressClass;
@@ -29,11 +29,11 @@ impl Plugin for DefaultIngressClass {
         handles: &Handles,
     ) -> Result<(), Status> {
         let named = ingress.pointer("/spec/ingressClassName").is_some_and(|name| !name.is_null());
-        if named || meta::annotation(ingress, CLASS).is_some() {
+        if named || meta::annotation(ingress, CLASS_ANNOTATION).is_some() {
             return Ok(());
         }
-        if let Some(name) = default_class(handles, GROUP, "ingressclasses", DEFAULT).await?
-            && let Some(spec) = member(ingress, "spec", json!({}))
+        if let Some(name) = default_class(handles, GROUP, "ingressclasses", DEFAULT_ANNOTATION).await?
+            && let Some(spec) = get_or_insert(ingress, "spec", json!({}))
         {
             spec["ingressClassName"] = json!(name);
         }

@@ -6,12 +6,12 @@ use coracle_api::meta;
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::{Attributes, Handles, Operation, Plugin, default_class, member};
+use crate::admission::{Attributes, Handles, Operation, Plugin, default_class, get_or_insert};
 
 /// Marks the default class.
-const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
+const DEFAULT_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 /// Names the class of a claim, as before there was a field.
-pub(super) const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+pub(super) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The plugin.
 pub(super) struct DefaultStorageClass;
@@ -29,11 +29,12 @@ impl Plugin for DefaultStorageClass {
         handles: &Handles,
     ) -> Result<(), Status> {
         let named = claim.pointer("/spec/storageClassName").is_some_and(|name| !name.is_null());
-        if named || meta::annotation(claim, CLASS).is_some() {
+        if named || meta::annotation(claim, CLASS_ANNOTATION).is_some() {
             return Ok(());
         }
-        if let Some(name) = default_class(handles, "storage.k8s.io", "storageclasses", DEFAULT).await?
-            && let Some(spec) = member(claim, "spec", json!({}))
+        if let Some(name) =
+            default_class(handles, "storage.k8s.io", "storageclasses", DEFAULT_ANNOTATION).await?
+            && let Some(spec) = get_or_insert(claim, "spec", json!({}))
         {
             spec["storageClassName"] = json!(name);
         }

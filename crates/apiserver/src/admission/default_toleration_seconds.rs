@@ -6,7 +6,7 @@ use coracle_api::meta::text;
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::{Attributes, Handles, Operation, Plugin, items, member};
+use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
 
 /// The taints, in the order in which their tolerations are appended.
 const TAINTS: &[&str] = &["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
@@ -24,20 +24,22 @@ impl Plugin for DefaultTolerationSeconds {
 
     async fn admit(&self, _: &Attributes<'_>, object: &mut Value, _: &Handles) -> Result<(), Status> {
         if let Some(spec) = object.get_mut("spec") {
-            tolerate(spec);
+            add_default_tolerations(spec);
         }
         Ok(())
     }
 }
 
-fn tolerate(spec: &mut Value) {
+fn add_default_tolerations(spec: &mut Value) {
     let given = items(spec, "tolerations");
-    let is_missing = |taint: &&str| !given.iter().any(|toleration| covers(toleration, taint));
+    let is_missing = |taint: &&str| !given.iter().any(|toleration| tolerates(toleration, taint));
     let missing: Vec<&str> = TAINTS.iter().copied().filter(is_missing).collect();
     if missing.is_empty() {
         return;
     }
-    let Some(list) = member(spec, "tolerations", json!([])).and_then(Value::as_array_mut) else { return };
+    let Some(list) = get_or_insert(spec, "tolerations", json!([])).and_then(Value::as_array_mut) else {
+        return;
+    };
     for key in missing {
         list.push(json!({
             "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_S,
@@ -45,7 +47,7 @@ fn tolerate(spec: &mut Value) {
     }
 }
 
-fn covers(toleration: &Value, taint: &str) -> bool {
+fn tolerates(toleration: &Value, taint: &str) -> bool {
     let (key, effect) = (text(toleration, "key"), text(toleration, "effect"));
     (key == taint || key.is_empty()) && (effect == "NoExecute" || effect.is_empty())
 }
@@ -65,7 +67,7 @@ mod tests {
         ];
         for (tolerations, want) in rows {
             let mut spec = json!({"tolerations": tolerations});
-            tolerate(&mut spec);
+            add_default_tolerations(&mut spec);
             assert_eq!(items(&spec, "tolerations").len(), want, "{spec}");
         }
     }

@@ -9,7 +9,7 @@ use coracle_api::quantity::Quantity;
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::{Attributes, Handles, Operation, Plugin, items, member};
+use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
 
 /// Tells on a pod what it was given.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -17,7 +17,7 @@ const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 const RATIO_SCALE: i128 = 1_000_000;
 
 /// Amounts by the names of their resources.
-type Amounts = BTreeMap<String, Quantity>;
+type ResourceList = BTreeMap<String, Quantity>;
 
 /// The plugin.
 pub(super) struct LimitRanger;
@@ -25,7 +25,7 @@ pub(super) struct LimitRanger;
 #[async_trait]
 impl Plugin for LimitRanger {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
-        is_about_pod(attributes)
+        sets_pod_resources(attributes)
             || attributes.is(Operation::Create, "", "persistentvolumeclaims")
             || attributes.is(Operation::Update, "", "persistentvolumeclaims")
     }
@@ -36,9 +36,9 @@ impl Plugin for LimitRanger {
         object: &mut Value,
         handles: &Handles,
     ) -> Result<(), Status> {
-        if is_about_pod(attributes) && !meta::is_deleting(object) {
-            for range in ranges(attributes.namespace, handles).await? {
-                fill(object, &range);
+        if sets_pod_resources(attributes) && !meta::is_deleting(object) {
+            for range in limit_ranges(attributes.namespace, handles).await? {
+                apply_defaults(object, &range);
             }
         }
         Ok(())
@@ -53,13 +53,13 @@ impl Plugin for LimitRanger {
         if meta::is_deleting(object) {
             return Ok(());
         }
-        for range in ranges(attributes.namespace, handles).await? {
-            let problems = if is_about_pod(attributes) {
-                pod_problems(object, &range)
+        for range in limit_ranges(attributes.namespace, handles).await? {
+            let violations = if sets_pod_resources(attributes) {
+                pod_violations(object, &range)
             } else {
-                claim_problems(object, &range)
+                claim_violations(object, &range)
             };
-            match problems.as_slice() {
+            match violations.as_slice() {
                 [] => {}
                 [one] => return Err(attributes.forbidden(one)),
                 more => return Err(attributes.forbidden(format!("[{}]", more.join(", ")))),
@@ -70,14 +70,14 @@ impl Plugin for LimitRanger {
 }
 
 /// A pod's resources are set when it is made, and by a resize.
-fn is_about_pod(attributes: &Attributes<'_>) -> bool {
+fn sets_pod_resources(attributes: &Attributes<'_>) -> bool {
     let is_resize = attributes.operation == Operation::Update && attributes.subresource == "resize";
     attributes.is(Operation::Create, "", "pods") || (is_resize && attributes.row.is("", "pods"))
 }
 
 /// The LimitRanges of a namespace. One that this master has just made counts.
-async fn ranges(namespace: &str, handles: &Handles) -> Result<Vec<Value>, Status> {
-    let found = handles.lister.cached_in("", "limitranges", namespace).await?;
+async fn limit_ranges(namespace: &str, handles: &Handles) -> Result<Vec<Value>, Status> {
+    let found = handles.lister.list_in("", "limitranges", namespace).await?;
     Ok(found.iter().filter_map(|range| range.value()).collect())
 }
 
@@ -86,8 +86,8 @@ fn limits(range: &Value) -> &[Value] {
 }
 
 /// The quantities of the map at a pointer; what is none is left out.
-fn amounts(of: &Value, pointer: &str) -> Amounts {
-    let map = of.pointer(pointer).and_then(Value::as_object);
+fn resource_list(object: &Value, pointer: &str) -> ResourceList {
+    let map = object.pointer(pointer).and_then(Value::as_object);
     map.into_iter()
         .flatten()
         .filter_map(|(name, value)| Some((name.clone(), Quantity::from_value(value).ok()?)))
@@ -95,42 +95,44 @@ fn amounts(of: &Value, pointer: &str) -> Amounts {
 }
 
 /// Gives the containers of a pod what a LimitRange has for those that ask for nothing.
-fn fill(pod: &mut Value, range: &Value) {
-    let (mut requests, mut most) = (Amounts::new(), Amounts::new());
+fn apply_defaults(pod: &mut Value, range: &Value) {
+    let (mut requests, mut most) = (ResourceList::new(), ResourceList::new());
     for limit in limits(range).iter().filter(|limit| text(limit, "type") == "Container") {
-        requests.extend(amounts(limit, "/defaultRequest"));
-        most.extend(amounts(limit, "/default"));
+        requests.extend(resource_list(limit, "/defaultRequest"));
+        most.extend(resource_list(limit, "/default"));
     }
-    let mut given: Vec<String> = Vec::new();
+    let mut applied: Vec<String> = Vec::new();
     for (list, noun) in [("containers", "container"), ("initContainers", "init container")] {
         let containers = pod.pointer_mut(&format!("/spec/{list}")).and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
             let name = text(container, "name").to_owned();
             for (kind, defaults) in [("request", &requests), ("limit", &most)] {
-                let set = complete(container, &format!("{kind}s"), defaults);
+                let set = add_missing(container, &format!("{kind}s"), defaults);
                 if !set.is_empty() {
-                    given.push(format!("{} {kind} for {noun} {name}", set.join(", ")));
+                    applied.push(format!("{} {kind} for {noun} {name}", set.join(", ")));
                 }
             }
         }
     }
-    if given.is_empty() {
+    if applied.is_empty() {
         return;
     }
-    let annotations = member(pod, "metadata", json!({})).and_then(|m| member(m, "annotations", json!({})));
+    let annotations =
+        get_or_insert(pod, "metadata", json!({})).and_then(|m| get_or_insert(m, "annotations", json!({})));
     if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
-        let told = format!("LimitRanger plugin set: {}", given.join("; "));
+        let told = format!("LimitRanger plugin set: {}", applied.join("; "));
         annotations.insert(ANNOTATION.to_owned(), told.into());
     }
 }
 
 /// Adds to a container's limits or requests what it lacks. Answers the names of what was added.
-fn complete(container: &mut Value, kind: &str, defaults: &Amounts) -> Vec<String> {
+fn add_missing(container: &mut Value, kind: &str, defaults: &ResourceList) -> Vec<String> {
     let mut added = Vec::new();
     if defaults.is_empty() {
         return added;
     }
-    let resources = member(container, "resources", json!({})).and_then(|r| member(r, kind, json!({})));
+    let resources =
+        get_or_insert(container, "resources", json!({})).and_then(|r| get_or_insert(r, kind, json!({})));
     let Some(own) = resources.and_then(Value::as_object_mut) else { return added };
     for (name, amount) in defaults {
         if !own.contains_key(name) {
@@ -142,76 +144,76 @@ fn complete(container: &mut Value, kind: &str, defaults: &Amounts) -> Vec<String
 }
 
 /// What is wrong with a pod, each problem once.
-fn pod_problems(pod: &Value, range: &Value) -> Vec<String> {
-    let mut problems = Problems::default();
+fn pod_violations(pod: &Value, range: &Value) -> Vec<String> {
+    let mut violations = Violations::default();
     let spec = pod.get("spec").unwrap_or(&Value::Null);
     for limit in limits(range) {
         match text(limit, "type") {
             "Container" => {
                 for container in items(spec, "containers").iter().chain(items(spec, "initContainers")) {
-                    let requests = amounts(container, "/resources/requests");
-                    problems.check(limit, &requests, &amounts(container, "/resources/limits"));
+                    let requests = resource_list(container, "/resources/requests");
+                    violations.check(limit, &requests, &resource_list(container, "/resources/limits"));
                 }
             }
-            "Pod" => problems.check(limit, &total(spec, "requests"), &total(spec, "limits")),
+            "Pod" => violations.check(limit, &pod_total(spec, "requests"), &pod_total(spec, "limits")),
             _ => {}
         }
     }
-    problems.once()
+    violations.into_unique()
 }
 
 /// What is wrong with a claim: only what it asks for counts.
-fn claim_problems(claim: &Value, range: &Value) -> Vec<String> {
-    let mut problems = Problems::default();
-    let requests = amounts(claim, "/spec/resources/requests");
+fn claim_violations(claim: &Value, range: &Value) -> Vec<String> {
+    let mut violations = Violations::default();
+    let requests = resource_list(claim, "/spec/resources/requests");
     for limit in limits(range).iter().filter(|limit| text(limit, "type") == "PersistentVolumeClaim") {
-        for (name, bound) in amounts(limit, "/min") {
-            problems.least("PersistentVolumeClaim", &name, bound, requests.get(&name), None);
+        for (name, bound) in resource_list(limit, "/min") {
+            violations.check_min("PersistentVolumeClaim", &name, bound, requests.get(&name), None);
         }
-        for (name, bound) in amounts(limit, "/max") {
-            let what = format!("maximum {name} usage per PersistentVolumeClaim is {bound}");
+        for (name, bound) in resource_list(limit, "/max") {
+            let constraint = format!("maximum {name} usage per PersistentVolumeClaim is {bound}");
             match requests.get(&name) {
-                None => problems.add(format!("{what}.  No request is specified")),
+                None => violations.add(format!("{constraint}.  No request is specified")),
                 Some(request) if *request > bound => {
-                    problems.add(format!("{what}, but request is {request}"));
+                    violations.add(format!("{constraint}, but request is {request}"));
                 }
                 Some(_) => {}
             }
         }
     }
-    problems.once()
+    violations.into_unique()
 }
 
 /// What is wrong, in the words of kube-apiserver.
 #[derive(Default)]
-struct Problems(Vec<String>);
+struct Violations(Vec<String>);
 
-impl Problems {
-    fn add(&mut self, problem: String) {
-        self.0.push(problem);
+impl Violations {
+    fn add(&mut self, violation: String) {
+        self.0.push(violation);
     }
 
     /// Nothing is told twice.
-    fn once(mut self) -> Vec<String> {
+    fn into_unique(mut self) -> Vec<String> {
         let mut told = HashSet::new();
-        self.0.retain(|problem| told.insert(problem.clone()));
+        self.0.retain(|violation| told.insert(violation.clone()));
         self.0
     }
 
-    fn check(&mut self, limit: &Value, requests: &Amounts, limits: &Amounts) {
+    fn check(&mut self, limit: &Value, requests: &ResourceList, limits: &ResourceList) {
         let ty = text(limit, "type");
-        for (name, bound) in amounts(limit, "/min") {
-            self.least(ty, &name, bound, requests.get(&name), limits.get(&name));
+        for (name, bound) in resource_list(limit, "/min") {
+            self.check_min(ty, &name, bound, requests.get(&name), limits.get(&name));
         }
-        for (name, bound) in amounts(limit, "/max") {
-            self.most(ty, &name, bound, requests.get(&name), limits.get(&name));
+        for (name, bound) in resource_list(limit, "/max") {
+            self.check_max(ty, &name, bound, requests.get(&name), limits.get(&name));
         }
-        for (name, bound) in amounts(limit, "/maxLimitRequestRatio") {
-            self.ratio(ty, &name, bound, requests.get(&name), limits.get(&name));
+        for (name, bound) in resource_list(limit, "/maxLimitRequestRatio") {
+            self.check_ratio(ty, &name, bound, requests.get(&name), limits.get(&name));
         }
     }
 
-    fn least(
+    fn check_min(
         &mut self,
         ty: &str,
         name: &str,
@@ -219,16 +221,18 @@ impl Problems {
         request: Option<&Quantity>,
         limit: Option<&Quantity>,
     ) {
-        let what = format!("minimum {name} usage per {ty} is {bound}");
+        let constraint = format!("minimum {name} usage per {ty} is {bound}");
         match (request, limit) {
-            (None, _) => self.add(format!("{what}.  No request is specified")),
-            (Some(request), _) if *request < bound => self.add(format!("{what}, but request is {request}")),
-            (_, Some(limit)) if *limit < bound => self.add(format!("{what}, but limit is {limit}")),
+            (None, _) => self.add(format!("{constraint}.  No request is specified")),
+            (Some(request), _) if *request < bound => {
+                self.add(format!("{constraint}, but request is {request}"))
+            }
+            (_, Some(limit)) if *limit < bound => self.add(format!("{constraint}, but limit is {limit}")),
             _ => {}
         }
     }
 
-    fn most(
+    fn check_max(
         &mut self,
         ty: &str,
         name: &str,
@@ -236,16 +240,18 @@ impl Problems {
         request: Option<&Quantity>,
         limit: Option<&Quantity>,
     ) {
-        let what = format!("maximum {name} usage per {ty} is {bound}");
+        let constraint = format!("maximum {name} usage per {ty} is {bound}");
         match (request, limit) {
-            (_, None) => self.add(format!("{what}.  No limit is specified")),
-            (_, Some(limit)) if *limit > bound => self.add(format!("{what}, but limit is {limit}")),
-            (Some(request), _) if *request > bound => self.add(format!("{what}, but request is {request}")),
+            (_, None) => self.add(format!("{constraint}.  No limit is specified")),
+            (_, Some(limit)) if *limit > bound => self.add(format!("{constraint}, but limit is {limit}")),
+            (Some(request), _) if *request > bound => {
+                self.add(format!("{constraint}, but request is {request}"))
+            }
             _ => {}
         }
     }
 
-    fn ratio(
+    fn check_ratio(
         &mut self,
         ty: &str,
         name: &str,
@@ -253,57 +259,57 @@ impl Problems {
         request: Option<&Quantity>,
         limit: Option<&Quantity>,
     ) {
-        let what = format!("{name} max limit to request ratio per {ty} is {bound}");
+        let constraint = format!("{name} max limit to request ratio per {ty} is {bound}");
         let Some(request) = request.filter(|request| !request.is_zero() && !request.is_negative()) else {
-            return self.add(format!("{what}, but no request is specified or request is 0"));
+            return self.add(format!("{constraint}, but no request is specified or request is 0"));
         };
         let Some(limit) = limit.filter(|limit| !limit.is_zero()) else {
-            return self.add(format!("{what}, but no limit is specified or limit is 0"));
+            return self.add(format!("{constraint}, but no limit is specified or limit is 0"));
         };
         let request = request.nano();
         let found = limit.nano().saturating_mul(RATIO_SCALE).saturating_add(request / 2) / request;
         if limit.nano().saturating_mul(1000) > bound.milli().saturating_mul(request) {
             let (whole, part) = (found / RATIO_SCALE, found % RATIO_SCALE);
-            self.add(format!("{what}, but provided ratio is {whole}.{part:06}"));
+            self.add(format!("{constraint}, but provided ratio is {whole}.{part:06}"));
         }
     }
 }
 
 /// What all containers of a pod together have: sidecars run beside the others, other init
 /// containers before them, one at a time. What the pod says of itself counts instead.
-fn total(spec: &Value, kind: &str) -> Amounts {
+fn pod_total(spec: &Value, kind: &str) -> ResourceList {
     let pointer = format!("/resources/{kind}");
-    let (mut sum, mut sidecars, mut peak) = (Amounts::new(), Amounts::new(), Amounts::new());
+    let (mut sum, mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new(), ResourceList::new());
     for container in items(spec, "containers") {
-        add(&mut sum, &amounts(container, &pointer));
+        add(&mut sum, &resource_list(container, &pointer));
     }
     for container in items(spec, "initContainers") {
-        let own = amounts(container, &pointer);
+        let own = resource_list(container, &pointer);
         // What only the sidecars before it have is in the sum.
-        let beside = own.iter().map(|(name, amount)| {
+        let with_sidecars = own.iter().map(|(name, amount)| {
             (name.clone(), sidecars.get(name).map_or(*amount, |known| known.plus(*amount)))
         });
-        let beside: Amounts = beside.collect();
-        raise(&mut peak, &beside);
+        let with_sidecars: ResourceList = with_sidecars.collect();
+        merge_max(&mut peak, &with_sidecars);
         if text(container, "restartPolicy") == "Always" {
             add(&mut sum, &own);
-            sidecars.extend(beside);
+            sidecars.extend(with_sidecars);
         }
     }
-    raise(&mut sum, &peak);
-    sum.extend(amounts(spec, &pointer));
+    merge_max(&mut sum, &peak);
+    sum.extend(resource_list(spec, &pointer));
     sum
 }
 
-fn add(sum: &mut Amounts, more: &Amounts) {
+fn add(sum: &mut ResourceList, more: &ResourceList) {
     for (name, amount) in more {
         let all = sum.get(name).map_or(*amount, |known| known.plus(*amount));
         sum.insert(name.clone(), all);
     }
 }
 
-fn raise(sum: &mut Amounts, least: &Amounts) {
-    for (name, amount) in least {
+fn merge_max(sum: &mut ResourceList, other: &ResourceList) {
+    for (name, amount) in other {
         let most = sum.get(name).map_or(*amount, |known| (*known).max(*amount));
         sum.insert(name.clone(), most);
     }
@@ -324,7 +330,7 @@ mod tests {
         let mut pod = json!({"metadata": {}, "spec": {"containers": [{"name": "app"},
             {"name": "given", "resources": {"requests": {"cpu": "200m"}}}], "initContainers": [{"name": "i",
             "resources": {"requests": {"cpu": "1", "memory": "1"}, "limits": {"cpu": "1", "memory": "1"}}}]}});
-        fill(&mut pod, &range);
+        apply_defaults(&mut pod, &range);
         assert_eq!(
             pod["spec"]["containers"][1]["resources"],
             json!({"limits": {"cpu": "500m", "memory": "1Gi"}, "requests": {"cpu": "200m", "memory": "128Mi"}})
@@ -365,24 +371,25 @@ mod tests {
             ),
         ];
         for (limit, pod, expected) in rows {
-            assert_eq!(pod_problems(&pod, &range(limit.clone())), expected, "{limit}");
+            assert_eq!(pod_violations(&pod, &range(limit.clone())), expected, "{limit}");
         }
         let claims = range(json!({"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}}));
         let claim = json!({"spec": {"resources": {"requests": {"storage": "1Mi"}}}});
         assert_eq!(
-            claim_problems(&claim, &claims),
+            claim_violations(&claim, &claims),
             ["minimum storage usage per PersistentVolumeClaim is 1Gi, but request is 1Mi"]
         );
     }
 
     #[test]
     fn init_containers_run_before_the_others() {
-        let of = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
-        let mut sidecar = of("1");
+        let object = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
+        let mut sidecar = object("1");
         sidecar["restartPolicy"] = json!("Always");
-        let spec = json!({"containers": [of("1"), of("2")], "initContainers": [sidecar, of("6")]});
-        assert_eq!(total(&spec, "requests")["cpu"].to_string(), "7");
-        let spec = json!({"containers": [of("1"), of("2")], "initContainers": [of("1")]});
-        assert_eq!(total(&spec, "requests")["cpu"].to_string(), "3");
+        let spec =
+            json!({"containers": [object("1"), object("2")], "initContainers": [sidecar, object("6")]});
+        assert_eq!(pod_total(&spec, "requests")["cpu"].to_string(), "7");
+        let spec = json!({"containers": [object("1"), object("2")], "initContainers": [object("1")]});
+        assert_eq!(pod_total(&spec, "requests")["cpu"].to_string(), "3");
     }
 }

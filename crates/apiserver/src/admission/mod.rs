@@ -41,9 +41,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::authorization::Authorizer;
-use crate::metrics::Decisions;
+use crate::metrics::DecisionMetrics;
 use crate::outbound::Outbound;
-use crate::resources::{Lister, Row};
+use crate::resources::{Lister, ResourceRow};
 
 pub use policy_runtime::PolicyRuntime;
 
@@ -65,7 +65,7 @@ pub(crate) struct Attributes<'a> {
     /// What it does.
     pub(crate) operation: Operation,
     /// The resource.
-    pub(crate) row: &'a Row,
+    pub(crate) row: &'a ResourceRow,
     /// The subresource; empty for the object itself.
     pub(crate) subresource: &'a str,
     /// The namespace; empty for cluster-scoped kinds.
@@ -73,7 +73,7 @@ pub(crate) struct Attributes<'a> {
     /// The name; empty when it is yet to be generated, and for each object of a deleted collection.
     pub(crate) name: &'a str,
     /// What a name begins with that is yet to be generated.
-    pub(crate) prefix: &'a str,
+    pub(crate) generate_name: &'a str,
     /// Who asks.
     pub(crate) user: &'a UserInfo,
     /// Whether nothing is stored in the end.
@@ -81,22 +81,22 @@ pub(crate) struct Attributes<'a> {
     /// What the request says about the write beside the object, as in `CreateOptions` and the like.
     pub(crate) options: &'a Value,
     /// The list of managers of the new object, which is kept apart from it.
-    pub(crate) managers: &'a Value,
+    pub(crate) managed_fields: &'a Value,
     /// What is stored; `None` for what is made.
     pub(crate) old: Option<&'a Value>,
     /// What plugins have to say beside their verdicts.
-    pub(crate) notes: AdmissionOutput,
+    pub(crate) output: AdmissionOutput,
 }
 
 /// What plugins produce besides the object, such as warnings.
 #[derive(Default)]
-pub(crate) struct AdmissionOutput(Mutex<Noted>);
+pub(crate) struct AdmissionOutput(Mutex<OutputState>);
 
 #[derive(Default)]
-struct Noted {
+struct OutputState {
     warnings: Vec<String>,
-    left: HashMap<String, Value>,
-    is_replaced: bool,
+    snapshots: HashMap<String, Value>,
+    is_mutated: bool,
 }
 
 impl AdmissionOutput {
@@ -111,13 +111,13 @@ impl AdmissionOutput {
     }
 
     /// Remembers how `who` has left the object, to be asked again when others change it after.
-    pub(super) fn leave(&self, who: String, object: &Value) {
-        self.0.lock().left.insert(who, object.clone());
+    pub(super) fn record_invocation(&self, id: String, object: &Value) {
+        self.0.lock().snapshots.insert(id, object.clone());
     }
 
     /// Whether `who` wants to be asked again.
-    pub(super) fn is_overtaken(&self, who: &str, object: &Value) -> bool {
-        self.0.lock().left.get(who).is_some_and(|left| left != object)
+    pub(super) fn should_reinvoke(&self, id: &str, object: &Value) -> bool {
+        self.0.lock().snapshots.get(id).is_some_and(|snapshot| snapshot != object)
     }
 
     /// Puts what a policy or webhook has made of the object in its place; if that is another, all plugins
@@ -125,12 +125,12 @@ impl AdmissionOutput {
     pub(super) fn replace(&self, object: &mut Value, made: Value) {
         if *object != made {
             *object = made;
-            self.0.lock().is_replaced = true;
+            self.0.lock().is_mutated = true;
         }
     }
 
-    fn is_replaced(&self) -> bool {
-        self.0.lock().is_replaced
+    fn is_mutated(&self) -> bool {
+        self.0.lock().is_mutated
     }
 }
 
@@ -141,7 +141,7 @@ impl Attributes<'_> {
     }
 
     /// Schema and kind of what is written to a subresource, where that is not the object itself.
-    fn spoken(&self) -> Option<(&'static Schema, Gvk)> {
+    fn subresource_type(&self) -> Option<(&'static Schema, Gvk)> {
         self.row.subresource_type(self.row.resource.subresource(self.subresource)?)
     }
 
@@ -149,21 +149,21 @@ impl Attributes<'_> {
     ///
     /// # Errors
     /// 500 for connections, of which nothing can be changed.
-    fn form(&self) -> Result<(&Schema, Gvk), Status> {
+    fn internal_type(&self) -> Result<(&Schema, Gvk), Status> {
         if self.operation == Operation::Connect {
             return Err(Status::internal("what a connection is to be cannot be changed by admission"));
         }
-        match self.spoken() {
-            Some(spoken) => Ok(spoken),
+        match self.subresource_type() {
+            Some(body_type) => Ok(body_type),
             None => Ok((self.row.internal_schema()?, internal_gvk(self.row))),
         }
     }
 
     /// 403 about the object.
-    pub(crate) fn forbidden(&self, why: impl std::fmt::Display) -> Status {
-        let known = [self.name, self.prefix].into_iter().find(|name| !name.is_empty());
+    pub(crate) fn forbidden(&self, reason: impl std::fmt::Display) -> Status {
+        let known = [self.name, self.generate_name].into_iter().find(|name| !name.is_empty());
         let resource = &self.row.resource;
-        Status::forbidden(&resource.group, &resource.plural, known.unwrap_or("Unknown"), why)
+        Status::forbidden(&resource.group, &resource.plural, known.unwrap_or("Unknown"), reason)
     }
 }
 
@@ -205,7 +205,7 @@ pub(crate) trait Plugin: Send + Sync {
     ///
     /// # Errors
     /// As of `admit`.
-    async fn readmit(
+    async fn reinvoke(
         &self,
         attributes: &Attributes<'_>,
         object: &mut Value,
@@ -272,7 +272,7 @@ fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
 pub(crate) struct Admission {
     plugins: Vec<Box<dyn Plugin>>,
     handles: Handles,
-    decisions: Decisions,
+    metrics: DecisionMetrics,
 }
 
 impl Admission {
@@ -280,12 +280,12 @@ impl Admission {
     pub(crate) fn standard(handles: Handles, disabled: &[String]) -> Self {
         let enabled = plugins().into_iter().filter(|(name, _)| !disabled.iter().any(|one| one == name));
         let plugins = enabled.map(|(_, plugin)| plugin).collect();
-        Self { plugins, handles, decisions: Decisions::default() }
+        Self { plugins, handles, metrics: DecisionMetrics::default() }
     }
 
     /// How long decisions take, these among them.
-    pub(crate) fn decisions(&self) -> &Decisions {
-        &self.decisions
+    pub(crate) fn metrics(&self) -> &DecisionMetrics {
+        &self.metrics
     }
 
     /// Runs the plugins over a write; the first refusal ends it.
@@ -293,19 +293,24 @@ impl Admission {
     /// # Errors
     /// Of the plugins.
     pub(crate) async fn admit(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
-        let began = Instant::now();
-        let outcome = self.ask(attributes, object).await;
-        self.decisions.admitted("admit", attributes.operation.as_str(), outcome.is_err(), began.elapsed());
+        let started_at = Instant::now();
+        let outcome = self.run_mutating(attributes, object).await;
+        self.metrics.observe_admission(
+            "admit",
+            attributes.operation.as_str(),
+            outcome.is_err(),
+            started_at.elapsed(),
+        );
         outcome
     }
 
-    async fn ask(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
+    async fn run_mutating(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
         for plugin in self.plugins.iter().filter(|plugin| plugin.handles(attributes)) {
             plugin.admit(attributes, object, &self.handles).await?;
         }
-        if attributes.notes.is_replaced() {
+        if attributes.output.is_mutated() {
             for plugin in self.plugins.iter().filter(|plugin| plugin.handles(attributes)) {
-                plugin.readmit(attributes, object, &self.handles).await?;
+                plugin.reinvoke(attributes, object, &self.handles).await?;
             }
         }
         Ok(())
@@ -316,7 +321,7 @@ impl Admission {
     /// # Errors
     /// Of the plugins.
     pub(crate) async fn validate(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut outcome = Ok(());
         for plugin in self.plugins.iter().filter(|plugin| plugin.handles(attributes)) {
             outcome = plugin.validate(attributes, object, &self.handles).await;
@@ -324,13 +329,18 @@ impl Admission {
                 break;
             }
         }
-        self.decisions.admitted("validate", attributes.operation.as_str(), outcome.is_err(), began.elapsed());
+        self.metrics.observe_admission(
+            "validate",
+            attributes.operation.as_str(),
+            outcome.is_err(),
+            started_at.elapsed(),
+        );
         outcome
     }
 }
 
 /// The member `key` of an object, made as `empty` if it is missing or null.
-pub(crate) fn member<'a>(object: &'a mut Value, key: &str, empty: Value) -> Option<&'a mut Value> {
+pub(crate) fn get_or_insert<'a>(object: &'a mut Value, key: &str, empty: Value) -> Option<&'a mut Value> {
     let slot = object.as_object_mut()?.entry(key).or_insert(Value::Null);
     if slot.is_null() {
         *slot = empty;
@@ -345,18 +355,18 @@ pub(crate) fn items<'a>(object: &'a Value, key: &str) -> &'a [Value] {
 
 /// What a policy or webhook has changed, in its canonical form and with defaults; and what is to be told of
 /// it, such as unknown fields, which are gone.
-fn fitted(attributes: &Attributes<'_>, mut object: Value) -> Result<(Value, Vec<String>), Status> {
-    let (schema, _) = attributes.form()?;
-    let told = decode::patched(&mut object, schema).map_err(Status::internal)?;
+fn normalize_mutated(attributes: &Attributes<'_>, mut object: Value) -> Result<(Value, Vec<String>), Status> {
+    let (schema, _) = attributes.internal_type()?;
+    let warnings = decode::patched(&mut object, schema).map_err(Status::internal)?;
     defaults::apply(&mut object, schema);
-    if attributes.spoken().is_none() {
+    if attributes.subresource_type().is_none() {
         attributes.row.rules.default(&mut object);
     }
-    Ok((object, told))
+    Ok((object, warnings))
 }
 
 /// The kind of the form that the server works on.
-fn internal_gvk(row: &Row) -> Gvk {
+fn internal_gvk(row: &ResourceRow) -> Gvk {
     if row.is_converted() {
         let version = row.stored.api_version.rsplit('/').next().unwrap_or_default().to_owned();
         return Gvk::new(row.stored.group.clone(), version, row.stored.kind.clone());
@@ -369,15 +379,15 @@ async fn default_class(
     handles: &Handles,
     group: &str,
     plural: &str,
-    mark: &str,
+    annotation: &str,
 ) -> Result<Option<String>, Status> {
-    let classes = handles.lister.everything(group, plural).await?;
+    let classes = handles.lister.list(group, plural).await?;
     let classes: Vec<Value> = classes.iter().filter_map(|class| class.value()).collect();
-    Ok(newest_marked(&classes, mark).map(str::to_owned))
+    Ok(newest_default(&classes, annotation).map(str::to_owned))
 }
 
-fn newest_marked<'a>(classes: &'a [Value], mark: &str) -> Option<&'a str> {
-    let marked = classes.iter().filter(|class| meta::annotation(class, mark) == Some("true"));
+fn newest_default<'a>(classes: &'a [Value], annotation: &str) -> Option<&'a str> {
+    let marked = classes.iter().filter(|class| meta::annotation(class, annotation) == Some("true"));
     let made = |class: &Value| meta::creation_timestamp(class).unwrap_or_default().to_owned();
     let newest = marked.max_by(|a, b| made(a).cmp(&made(b)).then_with(|| meta::name(b).cmp(meta::name(a))));
     newest.map(meta::name)
@@ -390,10 +400,10 @@ mod tests {
 
     #[test]
     fn the_newest_marked_class_is_the_default() {
-        let class = |name: &str, time: &str, mark: &str| json!({"metadata": {"name": name, "creationTimestamp": time, "annotations": {"default": mark}}});
+        let class = |name: &str, time: &str, annotation: &str| json!({"metadata": {"name": name, "creationTimestamp": time, "annotations": {"default": annotation}}});
         let (old, new) = ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z");
-        assert_eq!(newest_marked(&[class("a", new, "false")], "default"), None);
+        assert_eq!(newest_default(&[class("a", new, "false")], "default"), None);
         let all = [class("a", old, "true"), class("c", new, "true"), class("b", new, "true")];
-        assert_eq!(newest_marked(&all, "default"), Some("b"));
+        assert_eq!(newest_default(&all, "default"), Some("b"));
     }
 }

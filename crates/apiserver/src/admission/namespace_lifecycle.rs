@@ -44,10 +44,10 @@ impl Plugin for NamespaceLifecycle {
             None => namespace.value().is_some_and(|value| coracle_api::meta::is_deleting(&value)),
         };
         if terminating {
-            let why =
+            let message =
                 format!("unable to create new content in namespace {name} because it is being terminated");
             let cause = format!("namespace {name} is being terminated");
-            return Err(attributes.forbidden(why).with_cause(
+            return Err(attributes.forbidden(message).with_cause(
                 "NamespaceTerminating",
                 cause,
                 "metadata.namespace",

@@ -11,9 +11,9 @@ use serde_json::{Map, Value};
 use crate::admission::{Attributes, Handles, Operation, Plugin, items};
 
 /// Marks the copy of a pod that a node runs by itself.
-pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
+pub(super) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// Labels of Kubernetes that nodes may set on themselves.
-const OWN_LABELS: [&str; 11] = [
+const KUBELET_LABELS: [&str; 11] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
     "kubernetes.io/arch",
@@ -27,16 +27,16 @@ const OWN_LABELS: [&str; 11] = [
     "failure-domain.beta.kubernetes.io/region",
 ];
 /// Prefixes of labels that are the nodes' own.
-const OWN_PREFIXES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
+const KUBELET_LABEL_PREFIXES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
 /// The kinds of the core group of which nodes may not do everything that their role says.
-const KINDS: [&str; 4] = ["pods", "nodes", "persistentvolumes", "serviceaccounts"];
+const RESTRICTED_RESOURCES: [&str; 4] = ["pods", "nodes", "persistentvolumes", "serviceaccounts"];
 
 /// What is said of pods that a node makes without belonging to itself.
 const OWNER: &str = "an owner reference set to itself";
 
 /// What a node has one of, which has its name: group, plural, and how refusals call it.
-const NAMESAKES: [(&str, &str, &str); 2] =
+const PER_NODE_RESOURCES: [(&str, &str, &str); 2] =
     [("coordination.k8s.io", "leases", "node lease"), ("storage.k8s.io", "csinodes", "CSINode")];
 
 /// The plugin.
@@ -46,9 +46,9 @@ pub(super) struct NodeRestriction;
 impl Plugin for NodeRestriction {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         node_of(&attributes.user.name, &attributes.user.groups).is_some()
-            && (KINDS.iter().any(|plural| attributes.row.is("", plural))
+            && (RESTRICTED_RESOURCES.iter().any(|plural| attributes.row.is("", plural))
                 || attributes.row.is("resource.k8s.io", "resourceslices")
-                || NAMESAKES.iter().any(|(group, plural, _)| attributes.row.is(group, plural)))
+                || PER_NODE_RESOURCES.iter().any(|(group, plural, _)| attributes.row.is(group, plural)))
     }
 
     async fn admit(
@@ -58,28 +58,28 @@ impl Plugin for NodeRestriction {
         handles: &Handles,
     ) -> Result<(), Status> {
         let Some(node) = node_of(&attributes.user.name, &attributes.user.groups) else { return Ok(()) };
-        let refusal = if attributes.operation == Operation::Connect {
+        let denial = if attributes.operation == Operation::Connect {
             None
         } else if attributes.subresource == "eviction" {
             let pod = handles.lister.lookup("", "pods", attributes.namespace, attributes.name).await?;
-            let place = pod.as_ref().and_then(|pod| pod.attributes.field("spec.nodeName"));
+            let node_name = pod.as_ref().and_then(|pod| pod.attributes.field("spec.nodeName"));
             // A pod that is not there is told as such by whoever evicts it.
-            let is_others = pod.is_some() && place != Some(node);
+            let is_others = pod.is_some() && node_name != Some(node);
             is_others.then(|| format!("node {node} can only evict pods with spec.nodeName set to itself"))
         } else if attributes.row.is("", "serviceaccounts") {
             if attributes.subresource == "token" {
-                of_token(node, attributes, object, handles).await?
+                token_denial(node, attributes, object, handles).await?
             } else {
                 None
             }
         } else if attributes.row.is("resource.k8s.io", "resourceslices") {
-            of_slice(node, attributes, object)
+            slice_denial(node, attributes, object)
         } else if attributes.row.is("", "nodes") {
-            of_node(node, attributes, object)
+            node_denial(node, attributes, object)
         } else if attributes.row.is("", "persistentvolumes") {
-            of_volume(node, attributes, object)
+            volume_denial(node, attributes, object)
         } else if !attributes.row.is("", "pods") {
-            of_namesake(node, attributes, object)
+            per_node_denial(node, attributes, object)
         } else if attributes.is(Operation::Create, "", "pods") {
             let own = handles.lister.lookup("", "nodes", "", node).await?.and_then(|own| own.value());
             let is_device = own.as_ref().is_some_and(is_autonomous);
@@ -89,19 +89,19 @@ impl Plugin for NodeRestriction {
                 // With them a stolen device could join any Service, and pass NetworkPolicies as anybody.
                 meta.remove("labels");
             }
-            of_new_pod(node, own.as_ref().map(meta::uid).unwrap_or_default(), object)
+            pod_create_denial(node, own.as_ref().map(meta::uid).unwrap_or_default(), object)
         } else {
-            of_pod(node, attributes, object)
+            pod_denial(node, attributes, object)
         };
-        refusal.map_or(Ok(()), |why| Err(attributes.forbidden(why)))
+        denial.map_or(Ok(()), |reason| Err(attributes.forbidden(reason)))
     }
 }
 
 /// Why a node, which has this uid, may not make a pod.
-fn of_new_pod(node: &str, uid: &str, pod: &Value) -> Option<String> {
-    if meta::annotation(pod, MIRROR).is_none() {
+fn pod_create_denial(node: &str, uid: &str, pod: &Value) -> Option<String> {
+    if meta::annotation(pod, MIRROR_ANNOTATION).is_none() {
         return Some(format!(
-            "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
+            "pod does not have {MIRROR_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
         ));
     }
     if pod.pointer("/spec/nodeName").and_then(Value::as_str) != Some(node) {
@@ -133,7 +133,7 @@ fn of_new_pod(node: &str, uid: &str, pod: &Value) -> Option<String> {
 }
 
 /// Why a node gets no token: it must be for a pod of its own.
-async fn of_token(
+async fn token_denial(
     node: &str,
     attributes: &Attributes<'_>,
     request: &Value,
@@ -161,18 +161,18 @@ async fn of_token(
 }
 
 /// Why a node may not write a ResourceSlice; of those that there are, roles say so.
-fn of_slice(node: &str, attributes: &Attributes<'_>, slice: &Value) -> Option<String> {
-    let doing = match attributes.operation {
+fn slice_denial(node: &str, attributes: &Attributes<'_>, slice: &Value) -> Option<String> {
+    let verb = match attributes.operation {
         Operation::Create => "create",
         Operation::Delete => "delete",
         _ => return None,
     };
     let is_own = slice.pointer("/spec/nodeName").and_then(Value::as_str) == Some(node);
-    (!is_own).then(|| format!("can only {doing} ResourceSlice with the same NodeName as the requesting node"))
+    (!is_own).then(|| format!("can only {verb} ResourceSlice with the same NodeName as the requesting node"))
 }
 
 /// Why a node may not write a pod that is there.
-fn of_pod(node: &str, attributes: &Attributes<'_>, pod: &Value) -> Option<String> {
+fn pod_denial(node: &str, attributes: &Attributes<'_>, pod: &Value) -> Option<String> {
     let is_own = attributes.old.unwrap_or(pod)["spec"]["nodeName"] == node;
     match (attributes.operation, attributes.subresource) {
         (Operation::Delete, _) if !is_own => {
@@ -193,20 +193,20 @@ fn of_pod(node: &str, attributes: &Attributes<'_>, pod: &Value) -> Option<String
 }
 
 /// Why a node may not write one of [`NAMESAKES`]. Roles cannot say so of what is yet to be made.
-fn of_namesake(node: &str, attributes: &Attributes<'_>, object: &Value) -> Option<String> {
-    let (.., noun) = NAMESAKES.iter().find(|(group, plural, _)| attributes.row.is(group, plural))?;
+fn per_node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Option<String> {
+    let (.., noun) = PER_NODE_RESOURCES.iter().find(|(group, plural, _)| attributes.row.is(group, plural))?;
     let name = if attributes.name.is_empty() { meta::name(object) } else { attributes.name };
     (name != node).then(|| format!("can only access {noun} with the same name as the requesting node"))
 }
 
 /// Why a node may not write a volume.
-fn of_volume(node: &str, attributes: &Attributes<'_>, volume: &Value) -> Option<String> {
-    let may = attributes.old.is_none_or(|old| is_farewell(node, old, volume));
+fn volume_denial(node: &str, attributes: &Attributes<'_>, volume: &Value) -> Option<String> {
+    let may = attributes.old.is_none_or(|old| is_volume_release(node, old, volume));
     (!may).then(|| format!("node {node:?} can only release volumes whose directories it has"))
 }
 
 /// Whether a node only says that the directory of a volume of its own is gone.
-fn is_farewell(node: &str, old: &Value, new: &Value) -> bool {
+fn is_volume_release(node: &str, old: &Value, new: &Value) -> bool {
     let is_own = meta::labels(old).and_then(|labels| labels.get(local_path::NODE)) == Some(&node.into());
     // The one thing that the node may change, and what the server itself does with every write.
     let rest = |volume: &Value| {
@@ -226,7 +226,7 @@ fn is_farewell(node: &str, old: &Value, new: &Value) -> bool {
 }
 
 /// Why a node may not write a Node.
-fn of_node(node: &str, attributes: &Attributes<'_>, object: &Value) -> Option<String> {
+fn node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Option<String> {
     let name = if attributes.name.is_empty() { meta::name(object) } else { attributes.name };
     if name != node {
         return Some(format!("node {node:?} is not allowed to modify node {name:?}"));
@@ -257,14 +257,14 @@ fn of_node(node: &str, attributes: &Attributes<'_>, object: &Value) -> Option<St
     let (new, old) = (labels(Some(object)), labels(attributes.old));
     let changed = new.iter().filter(|(key, value)| old.get(*key) != Some(*value));
     let removed = old.iter().filter(|(key, _)| !new.contains_key(*key));
-    let mut wrong: Vec<&str> =
-        changed.chain(removed).map(|(key, _)| key.as_str()).filter(|key| !may_set(key)).collect();
-    if !wrong.is_empty() {
-        wrong.sort_unstable();
-        let wrong = wrong.join(", ");
+    let mut forbidden: Vec<&str> =
+        changed.chain(removed).map(|(key, _)| key.as_str()).filter(|key| !may_set_label(key)).collect();
+    if !forbidden.is_empty() {
+        forbidden.sort_unstable();
+        let forbidden = forbidden.join(", ");
         return Some(match attributes.old {
-            Some(_) => format!("is not allowed to modify labels: {wrong}"),
-            None => format!("node {node:?} is not allowed to set the following labels: {wrong}"),
+            Some(_) => format!("is not allowed to modify labels: {forbidden}"),
+            None => format!("node {node:?} is not allowed to set the following labels: {forbidden}"),
         });
     }
     let old = attributes.old?;
@@ -277,11 +277,13 @@ fn is_autonomous(node: &Value) -> bool {
 }
 
 /// Whether a node may set this label on itself.
-fn may_set(key: &str) -> bool {
+fn may_set_label(key: &str) -> bool {
     let Some((domain, _)) = key.split_once('/') else { return true };
     let within = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
     let is_reserved = within("kubernetes.io") || within("k8s.io");
-    !is_reserved || OWN_LABELS.contains(&key) || OWN_PREFIXES.iter().any(|prefix| within(prefix))
+    !is_reserved
+        || KUBELET_LABELS.contains(&key)
+        || KUBELET_LABEL_PREFIXES.iter().any(|prefix| within(prefix))
 }
 
 #[cfg(test)]
@@ -296,10 +298,10 @@ mod tests {
             json!({"metadata": {"labels": labels, "finalizers": finalizers}, "spec": {"local": {"path": path}}})
         };
         let old = volume("a", json!(["x", local_path::FINALIZER]), "/v");
-        assert!(is_farewell("a", &old, &volume("a", json!(["x"]), "/v")));
-        assert!(!is_farewell("b", &old, &volume("a", json!(["x"]), "/v")), "another's");
-        assert!(!is_farewell("a", &old, &volume("a", json!([]), "/v")), "another finalizer");
-        assert!(!is_farewell("a", &old, &volume("a", json!(["x"]), "/etc")));
+        assert!(is_volume_release("a", &old, &volume("a", json!(["x"]), "/v")));
+        assert!(!is_volume_release("b", &old, &volume("a", json!(["x"]), "/v")), "another's");
+        assert!(!is_volume_release("a", &old, &volume("a", json!([]), "/v")), "another finalizer");
+        assert!(!is_volume_release("a", &old, &volume("a", json!(["x"]), "/etc")));
     }
 
     #[test]
@@ -317,19 +319,19 @@ mod tests {
             (json!([owner]), json!({"nodeName": "a", "serviceAccountName": "s"}), Some("a service account")),
         ];
         for (owners, spec, want) in rows {
-            let metadata = json!({"annotations": { MIRROR: "x" }, "ownerReferences": owners});
-            let refusal = of_new_pod("a", "u", &json!({"metadata": metadata, "spec": spec}));
-            assert_eq!(refusal.is_some(), want.is_some(), "{refusal:?}");
-            assert!(refusal.unwrap_or_default().contains(want.unwrap_or_default()));
+            let metadata = json!({"annotations": { MIRROR_ANNOTATION: "x" }, "ownerReferences": owners});
+            let denial = pod_create_denial("a", "u", &json!({"metadata": metadata, "spec": spec}));
+            assert_eq!(denial.is_some(), want.is_some(), "{denial:?}");
+            assert!(denial.unwrap_or_default().contains(want.unwrap_or_default()));
         }
     }
 
     #[test]
     fn nodes_choose_few_labels_of_kubernetes() {
         let own = ["zone", "example.com/zone", "kubernetes.io/os", "x.node.kubernetes.io/a"];
-        assert!(own.into_iter().all(may_set));
+        assert!(own.into_iter().all(may_set_label));
         let others =
             ["node-restriction.kubernetes.io/a", "node-role.kubernetes.io/control-plane", "kubernetes.io/x"];
-        assert!(!others.into_iter().any(may_set));
+        assert!(!others.into_iter().any(may_set_label));
     }
 }

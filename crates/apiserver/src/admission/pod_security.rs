@@ -25,7 +25,8 @@ const WORKLOADS: [(&str, &str, &str); 8] = [
     ("batch", "jobs", "/spec/template"),
 ];
 /// Labels of a namespace that demands more than it enforces.
-const MORE: [&str; 2] = ["pod-security.kubernetes.io/audit", "pod-security.kubernetes.io/warn"];
+const AUDIT_AND_WARN_LABELS: [&str; 2] =
+    ["pod-security.kubernetes.io/audit", "pod-security.kubernetes.io/warn"];
 /// Pods that are looked at when a namespace becomes stricter (kube-apiserver's figure).
 const PODS_MAX: usize = 3000;
 
@@ -38,8 +39,10 @@ impl Plugin for PodSecurity {
         let row = attributes.row;
         match (attributes.operation, attributes.subresource) {
             (Operation::Delete, _) => false,
-            (_, "") => row.is("", "pods") || row.is("", "namespaces") || template(attributes).is_some(),
-            (_, part) => part == "ephemeralcontainers" && row.is("", "pods"),
+            (_, "") => {
+                row.is("", "pods") || row.is("", "namespaces") || template_pointer(attributes).is_some()
+            }
+            (_, subresource) => subresource == "ephemeralcontainers" && row.is("", "pods"),
         }
     }
 
@@ -51,7 +54,7 @@ impl Plugin for PodSecurity {
     ) -> Result<(), Status> {
         if attributes.row.is("", "namespaces") {
             // Boxed, since pods are far more, and need none of it.
-            return Box::pin(namespace(attributes, object, handles)).await;
+            return Box::pin(validate_namespace(attributes, object, handles)).await;
         }
         let Some(namespace) = handles.lister.lookup("", "namespaces", "", attributes.namespace).await? else {
             return Ok(());
@@ -59,43 +62,46 @@ impl Plugin for PodSecurity {
         let label = |name: &str| namespace.attributes.label(name);
         let standard =
             |mode: &str| from_namespace_labels(label, mode).unwrap_or_else(|(standard, _)| standard);
-        let template = template(attributes);
+        let template = template_pointer(attributes);
         let Some(pod) = object.pointer(template.unwrap_or_default()) else { return Ok(()) };
         if attributes.old.is_some_and(|old| template.is_none() && has_same_containers(old, object)) {
             return Ok(());
         }
         let enforced = standard("enforce");
-        let wrong = if template.is_none() { violations(enforced, pod) } else { Vec::new() };
-        if !wrong.is_empty() {
-            let why = format!("violates PodSecurity {:?}: {}", enforced.to_string(), wrong.join(", "));
-            return Err(attributes.forbidden(why));
+        let failures = if template.is_none() { violations(enforced, pod) } else { Vec::new() };
+        if !failures.is_empty() {
+            let message = format!("violates PodSecurity {:?}: {}", enforced.to_string(), failures.join(", "));
+            return Err(attributes.forbidden(message));
         }
         if template.is_none() {
             audit::annotate("pod-security.kubernetes.io/enforce-policy", || enforced.to_string());
         }
         // Most namespaces demand nothing.
-        if enforced.level == Level::Privileged && MORE.into_iter().all(|name| label(name).is_none()) {
+        if enforced.level == Level::Privileged
+            && AUDIT_AND_WARN_LABELS.into_iter().all(|name| label(name).is_none())
+        {
             return Ok(());
         }
         let audited = standard("audit");
-        let wrong = violations(audited, pod);
-        if !wrong.is_empty() {
-            let told =
-                || format!("would violate PodSecurity {:?}: {}", audited.to_string(), wrong.join(", "));
-            audit::annotate("pod-security.kubernetes.io/audit-violations", told);
+        let failures = violations(audited, pod);
+        if !failures.is_empty() {
+            let annotation =
+                || format!("would violate PodSecurity {:?}: {}", audited.to_string(), failures.join(", "));
+            audit::annotate("pod-security.kubernetes.io/audit-violations", annotation);
         }
         let warned = standard("warn");
-        let wrong = violations(warned, pod);
-        if !wrong.is_empty() {
-            let warning = format!("would violate PodSecurity {:?}: {}", warned.to_string(), wrong.join(", "));
-            attributes.notes.warn(warning);
+        let failures = violations(warned, pod);
+        if !failures.is_empty() {
+            let warning =
+                format!("would violate PodSecurity {:?}: {}", warned.to_string(), failures.join(", "));
+            attributes.output.warn(warning);
         }
         Ok(())
     }
 }
 
 /// Where the template is of the pods that a workload makes; `None` for other kinds.
-fn template(attributes: &Attributes<'_>) -> Option<&'static str> {
+fn template_pointer(attributes: &Attributes<'_>) -> Option<&'static str> {
     let mut workloads = WORKLOADS.iter();
     workloads.find(|(group, plural, _)| attributes.row.is(group, plural)).map(|(.., pointer)| *pointer)
 }
@@ -110,7 +116,11 @@ fn has_same_containers(old: &Value, new: &Value) -> bool {
 }
 
 /// The labels of a namespace must say something, and its pods may turn out not to meet them.
-async fn namespace(attributes: &Attributes<'_>, new: &Value, handles: &Handles) -> Result<(), Status> {
+async fn validate_namespace(
+    attributes: &Attributes<'_>,
+    new: &Value,
+    handles: &Handles,
+) -> Result<(), Status> {
     let of = |object: Option<&Value>, mode: &str| {
         let labels = object.and_then(meta::labels);
         from_namespace_labels(|name: &str| labels?.get(name)?.as_str(), mode)
@@ -119,10 +129,10 @@ async fn namespace(attributes: &Attributes<'_>, new: &Value, handles: &Handles) 
         let modes = ["enforce", "audit", "warn"].into_iter();
         modes.filter_map(|mode| of(Some(object), mode).err()).flat_map(|(_, errors)| errors).collect()
     };
-    let wrong = errors(new);
+    let failures = errors(new);
     // What was wrong before in just the same way may stay.
-    if !wrong.is_empty() && attributes.old.is_none_or(|old| errors(old) != wrong) {
-        return Err(Status::invalid("", "Namespace", attributes.name, wrong));
+    if !failures.is_empty() && attributes.old.is_none_or(|old| errors(old) != failures) {
+        return Err(Status::invalid("", "Namespace", attributes.name, failures));
     }
     let Some(old) = attributes.old else { return Ok(()) };
     let standard = |object: &Value| of(Some(object), "enforce").unwrap_or_else(|(standard, _)| standard);
@@ -133,22 +143,26 @@ async fn namespace(attributes: &Attributes<'_>, new: &Value, handles: &Handles) 
     {
         return Ok(());
     }
-    for warning in present(attributes.name, now, handles).await? {
-        attributes.notes.warn(warning);
+    for warning in existing_pod_warnings(attributes.name, now, handles).await? {
+        attributes.output.warn(warning);
     }
     Ok(())
 }
 
 /// Warnings about pods that are there already and do not meet a standard.
-async fn present(namespace: &str, standard: LevelVersion, handles: &Handles) -> Result<Vec<String>, Status> {
+async fn existing_pod_warnings(
+    namespace: &str,
+    standard: LevelVersion,
+    handles: &Handles,
+) -> Result<Vec<String>, Status> {
     let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for pod in handles.lister.newest_in("", "pods", namespace).await?.iter().take(PODS_MAX) {
-        let wrong = pod.value().map(|pod| violations(standard, &pod));
+    for pod in handles.lister.list_latest_in("", "pods", namespace).await?.iter().take(PODS_MAX) {
+        let failures = pod.value().map(|pod| violations(standard, &pod));
         // Only what is wrong is told, not with which container.
-        let wrong = wrong.unwrap_or_default();
-        let wrong: Vec<&str> = wrong.iter().filter_map(|one| one.split(" (").next()).collect();
-        if !wrong.is_empty() {
-            found.entry(wrong.join(", ")).or_default().push(pod.name().to_owned());
+        let failures = failures.unwrap_or_default();
+        let failures: Vec<&str> = failures.iter().filter_map(|one| one.split(" (").next()).collect();
+        if !failures.is_empty() {
+            found.entry(failures.join(", ")).or_default().push(pod.name().to_owned());
         }
     }
     if found.is_empty() {
@@ -158,10 +172,10 @@ async fn present(namespace: &str, standard: LevelVersion, handles: &Handles) -> 
         "existing pods in namespace {namespace:?} violate the new PodSecurity enforce level {:?}",
         standard.to_string()
     );
-    let each = found.into_iter().map(|(wrong, pods)| match pods.len() {
-        1 => format!("{}: {wrong}", pods[0]),
-        2 => format!("{} (and 1 other pod): {wrong}", pods[0]),
-        n => format!("{} (and {} other pods): {wrong}", pods[0], n - 1),
+    let each = found.into_iter().map(|(failures, pods)| match pods.len() {
+        1 => format!("{}: {failures}", pods[0]),
+        2 => format!("{} (and 1 other pod): {failures}", pods[0]),
+        n => format!("{} (and {} other pods): {failures}", pods[0], n - 1),
     });
     Ok(std::iter::once(first).chain(each).collect())
 }

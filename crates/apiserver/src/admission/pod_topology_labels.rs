@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::{Attributes, Handles, Operation, Plugin, member};
+use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert};
 
 const LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
@@ -36,18 +36,18 @@ impl Plugin for PodTopologyLabels {
             return Ok(());
         }
         if let Some(node) = handles.lister.lookup("", "nodes", "", name).await? {
-            copy(|name| node.attributes.label(name), object);
+            copy_topology_labels(|name| node.attributes.label(name), object);
         }
         Ok(())
     }
 }
 
 /// Gives `object` those labels of a node that say where it is, over its own.
-fn copy<'a>(label: impl Fn(&str) -> Option<&'a str>, object: &mut Value) {
+fn copy_topology_labels<'a>(label: impl Fn(&str) -> Option<&'a str>, object: &mut Value) {
     let found = LABELS.into_iter().filter_map(|name| Some((name, label(name)?)));
     for (name, value) in found {
-        let labels =
-            member(object, "metadata", json!({})).and_then(|metadata| member(metadata, "labels", json!({})));
+        let labels = get_or_insert(object, "metadata", json!({}))
+            .and_then(|metadata| get_or_insert(metadata, "labels", json!({})));
         if let Some(labels) = labels.and_then(Value::as_object_mut) {
             labels.insert(name.to_owned(), value.into());
         }
@@ -62,10 +62,10 @@ mod tests {
     fn only_where_a_node_is_becomes_labels() {
         let node = |name: &str| (name == "topology.kubernetes.io/zone").then_some("z");
         let mut pod = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": "own", "a": "b"}}});
-        copy(node, &mut pod);
+        copy_topology_labels(node, &mut pod);
         assert_eq!(pod["metadata"]["labels"], json!({"topology.kubernetes.io/zone": "z", "a": "b"}));
         let mut bare = json!({"metadata": {}});
-        copy(|_| None, &mut bare);
+        copy_topology_labels(|_| None, &mut bare);
         assert_eq!(bare, json!({"metadata": {}}));
     }
 }

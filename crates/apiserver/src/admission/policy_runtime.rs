@@ -16,7 +16,7 @@ pub trait PolicyRuntime: Send + Sync {
         &self,
         image: String,
         review: Bytes,
-        time: Duration,
+        timeout: Duration,
         memory_bytes: u64,
     ) -> BoxFuture<'_, Result<Bytes, String>>;
 }

@@ -14,7 +14,8 @@ use crate::admission::{Attributes, Handles, Operation, Plugin};
 const GROUP: &str = "scheduling.k8s.io";
 const PLURAL: &str = "priorityclasses";
 /// Finds how the default class says so.
-static SAYS_SO: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"globalDefault\":true"));
+static GLOBAL_DEFAULT_FINDER: LazyLock<Finder<'static>> =
+    LazyLock::new(|| Finder::new("\"globalDefault\":true"));
 /// What a class that does not say otherwise means.
 const PREEMPT: &str = "PreemptLowerPriority";
 
@@ -39,7 +40,7 @@ impl Plugin for Priority {
         match attributes.old {
             _ if !attributes.row.is("", "pods") => admit_class(attributes, object, handles).await,
             Some(old) => {
-                stay(object, old);
+                preserve_priority(object, old);
                 Ok(())
             }
             None => admit_pod(attributes, object, handles).await,
@@ -48,7 +49,7 @@ impl Plugin for Priority {
 }
 
 /// A pod keeps what it got from its class, when an update leaves it out.
-fn stay(pod: &mut Value, old: &Value) {
+fn preserve_priority(pod: &mut Value, old: &Value) {
     for name in ["priority", "preemptionPolicy"] {
         let stored = old.get("spec").and_then(|spec| spec.get(name)).filter(|value| !value.is_null());
         let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return };
@@ -74,11 +75,11 @@ async fn admit_class(attributes: &Attributes<'_>, class: &Value, handles: &Handl
 }
 
 async fn default_class(handles: &Handles) -> Result<Option<Value>, Status> {
-    let classes = handles.lister.everything(GROUP, PLURAL).await?;
+    let classes = handles.lister.list(GROUP, PLURAL).await?;
     // Every pod asks, and hardly any class is the default: most need not be parsed.
     let defaults = classes
         .iter()
-        .filter(|class| SAYS_SO.find(class.json()).is_some())
+        .filter(|class| GLOBAL_DEFAULT_FINDER.find(class.json()).is_some())
         .filter_map(|class| class.value())
         .filter(|class| class.get("globalDefault") == Some(&Value::Bool(true)));
     Ok(defaults.min_by_key(value_of))
@@ -90,16 +91,15 @@ fn value_of(class: &Value) -> i64 {
 
 async fn admit_pod(attributes: &Attributes<'_>, pod: &mut Value, handles: &Handles) -> Result<(), Status> {
     let Some(spec) = pod.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
-    let wanted = text(spec, "priorityClassName").to_owned();
-    let class = if wanted.is_empty() {
+    let class_name = text(spec, "priorityClassName").to_owned();
+    let class = if class_name.is_empty() {
         default_class(handles).await?
     } else {
-        let found = handles.lister.lookup(GROUP, PLURAL, "", &wanted).await?.and_then(|class| class.value());
-        Some(
-            found.ok_or_else(|| {
-                attributes.forbidden(format!("no PriorityClass with name {wanted} was found"))
-            })?,
-        )
+        let found =
+            handles.lister.lookup(GROUP, PLURAL, "", &class_name).await?.and_then(|class| class.value());
+        Some(found.ok_or_else(|| {
+            attributes.forbidden(format!("no PriorityClass with name {class_name} was found"))
+        })?)
     };
     let (value, policy) = match &class {
         Some(class) => {
@@ -121,7 +121,7 @@ async fn admit_pod(attributes: &Attributes<'_>, pod: &mut Value, handles: &Handl
              controller computed {policy} from the given PriorityClass name"
         )));
     }
-    if wanted.is_empty()
+    if class_name.is_empty()
         && let Some(class) = &class
     {
         spec["priorityClassName"] = json!(name(class));
@@ -139,10 +139,10 @@ mod tests {
     fn updates_that_leave_out_the_priority_keep_it() {
         let old = json!({"spec": {"priority": 7, "preemptionPolicy": "Never"}});
         let mut new = json!({"spec": {"priority": null}});
-        stay(&mut new, &old);
+        preserve_priority(&mut new, &old);
         assert_eq!(new, old);
         let mut other = json!({"spec": {"priority": 8, "preemptionPolicy": "Never"}});
-        stay(&mut other, &old);
+        preserve_priority(&mut other, &old);
         assert_eq!(other["spec"]["priority"], 8);
     }
 }

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Operation};
-use crate::resources::Row;
+use crate::resources::ResourceRow;
 
 impl Operation {
     /// Its name in rules and reviews.
@@ -19,18 +19,18 @@ impl Operation {
 }
 
 /// Everything but the uid and the objects. `seen` is the resource by which the rules matched.
-pub(super) fn request(attributes: &Attributes<'_>, seen: &Row) -> Value {
-    let resource = |row: &Row| {
+pub(super) fn request(attributes: &Attributes<'_>, matched: &ResourceRow) -> Value {
+    let resource = |row: &ResourceRow| {
         let resource = &row.resource;
         json!({ "group": resource.group, "version": resource.version, "resource": resource.plural })
     };
-    let kind = |row: &Row| {
+    let kind = |row: &ResourceRow| {
         let resource = &row.resource;
         let (mut group, mut version, mut kind) = (&resource.group, &resource.version, &resource.kind);
-        if let Some(part) = resource.subresource(attributes.subresource) {
-            kind = &part.kind;
-            if !part.version.is_empty() {
-                (group, version) = (&part.group, &part.version);
+        if let Some(subresource) = resource.subresource(attributes.subresource) {
+            kind = &subresource.kind;
+            if !subresource.version.is_empty() {
+                (group, version) = (&subresource.group, &subresource.version);
             }
         }
         json!({ "group": group, "version": version, "kind": kind })
@@ -47,8 +47,8 @@ pub(super) fn request(attributes: &Attributes<'_>, seen: &Row) -> Value {
         options["apiVersion"] = json!("meta.k8s.io/v1");
     }
     let mut request = json!({
-        "kind": kind(seen),
-        "resource": resource(seen),
+        "kind": kind(matched),
+        "resource": resource(matched),
         "requestKind": kind(attributes.row),
         "requestResource": resource(attributes.row),
         "operation": attributes.operation.as_str(),

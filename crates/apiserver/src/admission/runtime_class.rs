@@ -6,7 +6,7 @@ use coracle_api::meta::text;
 use coracle_api::status::Status;
 use serde_json::{Map, Value, json};
 
-use crate::admission::{Attributes, Handles, Operation, Plugin, items, member};
+use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
 
 /// Why a pod cannot be of its class.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +36,7 @@ impl Plugin for RuntimeClass {
     ) -> Result<(), Status> {
         let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
         let class = class_of(attributes, spec, handles).await?;
-        apply(spec, &class).map_err(|why| attributes.forbidden(why))
+        apply(spec, &class).map_err(|error| attributes.forbidden(error))
     }
 
     async fn validate(
@@ -45,7 +45,8 @@ impl Plugin for RuntimeClass {
         object: &Value,
         handles: &Handles,
     ) -> Result<(), Status> {
-        let Some(spec) = object.get("spec").filter(|spec| spec.get("overhead").is_some_and(filled)) else {
+        let Some(spec) = object.get("spec").filter(|spec| spec.get("overhead").is_some_and(is_non_empty))
+        else {
             return Ok(());
         };
         if overhead(&class_of(attributes, spec, handles).await?).is_some() {
@@ -78,7 +79,7 @@ fn apply(spec: &mut Value, class: &Value) -> Result<(), ClassError> {
     if class.is_null() {
         return Ok(());
     }
-    match (spec.get("overhead").filter(|given| filled(given)), overhead(class)) {
+    match (spec.get("overhead").filter(|given| is_non_empty(given)), overhead(class)) {
         (Some(given), Some(fixed)) if given != fixed => return Err(ClassError::Overhead),
         (None, Some(fixed)) => spec["overhead"] = fixed.clone(),
         _ => {}
@@ -95,19 +96,19 @@ fn apply(spec: &mut Value, class: &Value) -> Result<(), ClassError> {
         .cloned()
         .collect();
     if !new.is_empty()
-        && let Some(list) = member(spec, "tolerations", json!([])).and_then(Value::as_array_mut)
+        && let Some(list) = get_or_insert(spec, "tolerations", json!([])).and_then(Value::as_array_mut)
     {
         list.extend(new);
     }
     Ok(())
 }
 
-fn filled(value: &Value) -> bool {
+fn is_non_empty(value: &Value) -> bool {
     value.as_object().is_some_and(|map| !map.is_empty())
 }
 
 fn merge_selector(spec: &mut Value, wanted: &Map<String, Value>) -> Result<(), ClassError> {
-    let Some(selector) = member(spec, "nodeSelector", json!({})).and_then(Value::as_object_mut) else {
+    let Some(selector) = get_or_insert(spec, "nodeSelector", json!({})).and_then(Value::as_object_mut) else {
         return Ok(());
     };
     for (key, value) in wanted {

@@ -13,8 +13,8 @@ use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::admission::node_restriction::MIRROR;
-use crate::admission::{Attributes, Handles, Operation, Plugin, items, member};
+use crate::admission::node_restriction::MIRROR_ANNOTATION;
+use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
 
 /// The account of pods that name none.
 const DEFAULT: &str = "default";
@@ -23,23 +23,23 @@ const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// What the token's volume is called, before five random characters.
 const VOLUME_PREFIX: &str = "kube-api-access-";
 /// Life of the token in seconds: an hour, and a little so that it can be told from others.
-const TOKEN_S: i64 = 3_607;
+const TOKEN_TTL_S: i64 = 3_607;
 /// How often the default account of a new namespace is looked for: a controller makes it.
 const DEFAULT_ATTEMPTS_MAX: u32 = 10;
 /// The pause in between, in milliseconds.
-const DEFAULT_PAUSE_MS: u64 = 100;
+const DEFAULT_RETRY_DELAY_MS: u64 = 100;
 
 /// The annotation of accounts whose pods may use no secrets but those that the account lists.
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 /// Finds it in an account. Hardly any has it, and the others need not be parsed.
-static ENFORCES: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(ENFORCE));
+static ENFORCE_FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(ENFORCE));
 /// Find what an account may say of its pods, which is as rare.
-static SAYS: LazyLock<[Finder<'static>; 2]> =
+static POD_FIELD_FINDERS: LazyLock<[Finder<'static>; 2]> =
     LazyLock::new(|| ["automountServiceAccountToken", "imagePullSecrets"].map(Finder::new));
 /// The volume with the token, but for its name: every pod gets a copy.
 static TOKEN_VOLUME: LazyLock<Value> = LazyLock::new(|| {
     json!({"projected": {"defaultMode": 0o644, "sources": [
-        {"serviceAccountToken": {"expirationSeconds": TOKEN_S, "path": "token"}},
+        {"serviceAccountToken": {"expirationSeconds": TOKEN_TTL_S, "path": "token"}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [
             {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
@@ -59,7 +59,7 @@ const REFERENCES: [(&[&str], &str); 6] = [
     (&["resourceClaims"], "reference resourceclaims"),
 ];
 /// Fields with names that are anybody's.
-const FREE: [&str; 4] = ["matchLabels", "nodeSelector", "options", "volumeAttributes"];
+const FREE_FORM_MAPS: [&str; 4] = ["matchLabels", "nodeSelector", "options", "volumeAttributes"];
 
 /// The plugin.
 pub(super) struct ServiceAccount;
@@ -77,7 +77,7 @@ impl Plugin for ServiceAccount {
         handles: &Handles,
     ) -> Result<(), Status> {
         // A mirror pod shows what a kubelet runs already; it gets no account.
-        if meta::annotation(object, MIRROR).is_some() {
+        if meta::annotation(object, MIRROR_ANNOTATION).is_some() {
             return self.validate(attributes, object, handles).await;
         }
         let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
@@ -85,7 +85,7 @@ impl Plugin for ServiceAccount {
         let name = named.into_iter().find(|name| !name.is_empty()).unwrap_or(DEFAULT).to_owned();
         spec["serviceAccountName"] = json!(name);
         spec["serviceAccount"] = json!(name);
-        let account = find(attributes.namespace, &name, handles).await?.ok_or_else(|| {
+        let account = find_account(attributes.namespace, &name, handles).await?.ok_or_else(|| {
             attributes.forbidden(format!(
                 "error looking up service account {}/{name}: serviceaccount {name:?} not found",
                 attributes.namespace
@@ -108,39 +108,41 @@ impl Plugin for ServiceAccount {
         handles: &Handles,
     ) -> Result<(), Status> {
         let spec = object.get("spec").unwrap_or(&Value::Null);
-        let why = if meta::annotation(object, MIRROR).is_some() {
-            let found = REFERENCES.iter().find(|(names, _)| has(spec, names));
+        let reason = if meta::annotation(object, MIRROR_ANNOTATION).is_some() {
+            let found = REFERENCES.iter().find(|(names, _)| contains_field(spec, names));
             found.map(|(_, what)| format!("a mirror pod may not {what}"))
         } else {
             let name = text(spec, "serviceAccountName");
             let account = handles.lister.lookup("", "serviceaccounts", attributes.namespace, name).await?;
-            let strict = account.filter(|account| ENFORCES.find(account.json()).is_some());
-            strict.and_then(|account| account.value()).and_then(|account| unlisted(&account, spec))
+            let strict = account.filter(|account| ENFORCE_FINDER.find(account.json()).is_some());
+            strict
+                .and_then(|account| account.value())
+                .and_then(|account| unlisted_secret_denial(&account, spec))
         };
-        why.map_or(Ok(()), |why| Err(attributes.forbidden(why)))
+        reason.map_or(Ok(()), |reason| Err(attributes.forbidden(reason)))
     }
 }
 
 /// Whether one of these fields is anywhere in a value.
-fn has(value: &Value, names: &[&str]) -> bool {
+fn contains_field(value: &Value, names: &[&str]) -> bool {
     match value {
         Value::Object(fields) => fields.iter().any(|(name, value)| {
             let name = name.as_str();
-            names.contains(&name) || (!FREE.contains(&name) && has(value, names))
+            names.contains(&name) || (!FREE_FORM_MAPS.contains(&name) && contains_field(value, names))
         }),
-        Value::Array(items) => items.iter().any(|item| has(item, names)),
+        Value::Array(items) => items.iter().any(|item| contains_field(item, names)),
         _ => false,
     }
 }
 
 /// The first secret of a pod that its account does not list, if the account is strict about that.
-fn unlisted(account: &Value, spec: &Value) -> Option<String> {
+fn unlisted_secret_denial(account: &Value, spec: &Value) -> Option<String> {
     if meta::annotation(account, ENFORCE) != Some("true") {
         return None;
     }
     let names = |kind| items(account, kind).iter().map(|one| text(one, "name")).collect::<HashSet<_>>();
     let (secrets, pull_secrets) = (names("secrets"), names("imagePullSecrets"));
-    let why = |what: &str| {
+    let reason = |what: &str| {
         format!(
             "is not allowed because service account {} does not reference that {what}",
             meta::name(account)
@@ -149,7 +151,7 @@ fn unlisted(account: &Value, spec: &Value) -> Option<String> {
     for volume in items(spec, "volumes") {
         let name = volume.pointer("/secret/secretName").and_then(Value::as_str);
         if let Some(name) = name.filter(|name| !secrets.contains(name)) {
-            return Some(format!("volume with secret.secretName=\"{name}\" {}", why("secret")));
+            return Some(format!("volume with secret.secretName=\"{name}\" {}", reason("secret")));
         }
     }
     for (kind, noun) in [("initContainers", "init container"), ("containers", "container")] {
@@ -159,14 +161,17 @@ fn unlisted(account: &Value, spec: &Value) -> Option<String> {
                 if let Some(name) = name.filter(|name| !secrets.contains(name)) {
                     let (container, variable) = (text(container, "name"), text(variable, "name"));
                     let who = format!("{noun} {container} with envVar {variable}");
-                    return Some(format!("{who} referencing secret.secretName=\"{name}\" {}", why("secret")));
+                    return Some(format!(
+                        "{who} referencing secret.secretName=\"{name}\" {}",
+                        reason("secret")
+                    ));
                 }
             }
         }
     }
     let mut pulls = items(spec, "imagePullSecrets").iter().map(|secret| text(secret, "name")).enumerate();
     let (i, name) = pulls.find(|(_, name)| !pull_secrets.contains(name))?;
-    Some(format!("imagePullSecrets[{i}].name=\"{name}\" {}", why("imagePullSecret")))
+    Some(format!("imagePullSecrets[{i}].name=\"{name}\" {}", reason("imagePullSecret")))
 }
 
 /// What an account says of the pods that run as it.
@@ -177,14 +182,14 @@ struct Account {
     image_pull_secrets: Vec<Value>,
 }
 
-async fn find(namespace: &str, name: &str, handles: &Handles) -> Result<Option<Account>, Status> {
+async fn find_account(namespace: &str, name: &str, handles: &Handles) -> Result<Option<Account>, Status> {
     let attempts = if name == DEFAULT { DEFAULT_ATTEMPTS_MAX } else { 1 };
     for attempt in 0..attempts {
         if attempt > 0 {
-            tokio::time::sleep(Duration::from_millis(DEFAULT_PAUSE_MS)).await;
+            tokio::time::sleep(Duration::from_millis(DEFAULT_RETRY_DELAY_MS)).await;
         }
         if let Some(account) = handles.lister.lookup("", "serviceaccounts", namespace, name).await? {
-            if SAYS.iter().all(|said| said.find(account.json()).is_none()) {
+            if POD_FIELD_FINDERS.iter().all(|finder| finder.find(account.json()).is_none()) {
                 return Ok(Some(Account::default()));
             }
             return serde_json::from_slice(account.json()).map(Some).map_err(Status::internal);
@@ -195,28 +200,30 @@ async fn find(namespace: &str, name: &str, handles: &Handles) -> Result<Option<A
 
 /// Adds the token's volume and a mount to every container that has nothing at its path.
 fn mount_token(spec: &mut Value) {
-    let known = items(spec, "volumes")
+    let existing = items(spec, "volumes")
         .iter()
         .map(|volume| text(volume, "name"))
         .find(|name| name.starts_with(VOLUME_PREFIX))
         .map(str::to_owned);
     let volume =
-        known.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", crate::storage::random_suffix()));
+        existing.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", crate::storage::random_suffix()));
     let mut used = false;
     for list in ["initContainers", "containers"] {
         for container in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             if items(container, "volumeMounts").iter().any(|mount| text(mount, "mountPath") == MOUNT_PATH) {
                 continue;
             }
-            if let Some(mounts) = member(container, "volumeMounts", json!([])).and_then(Value::as_array_mut) {
+            if let Some(mounts) =
+                get_or_insert(container, "volumeMounts", json!([])).and_then(Value::as_array_mut)
+            {
                 mounts.push(json!({"name": volume, "readOnly": true, "mountPath": MOUNT_PATH}));
                 used = true;
             }
         }
     }
     if used
-        && known.is_none()
-        && let Some(volumes) = member(spec, "volumes", json!([])).and_then(Value::as_array_mut)
+        && existing.is_none()
+        && let Some(volumes) = get_or_insert(spec, "volumes", json!([])).and_then(Value::as_array_mut)
     {
         volumes.push(token_volume(&volume));
     }
@@ -255,8 +262,9 @@ mod tests {
 
     #[test]
     fn mirrors_depend_on_nothing() {
-        let what =
-            |spec: Value| REFERENCES.iter().find(|(names, _)| has(&spec, names)).map(|(_, what)| *what);
+        let what = |spec: Value| {
+            REFERENCES.iter().find(|(names, _)| contains_field(&spec, names)).map(|(_, what)| *what)
+        };
         assert_eq!(what(json!({"serviceAccountName": "a"})), Some("reference service accounts"));
         let env = json!({"containers": [{"env": [{"valueFrom": {"secretKeyRef": {"name": "s"}}}]}]});
         assert_eq!(what(env), Some("reference secrets"));
@@ -267,13 +275,17 @@ mod tests {
     fn strict_accounts_list_the_secrets_of_their_pods() {
         let account = |strict: &str| json!({"metadata": {"name": "a", "annotations": {ENFORCE: strict}}, "secrets": [{"name": "mine"}]});
         let mount = |name: &str| json!({"volumes": [{"secret": {"secretName": name}}]});
-        assert_eq!(unlisted(&account("true"), &mount("mine")), None);
-        assert_eq!(unlisted(&account("false"), &mount("other")), None);
+        assert_eq!(unlisted_secret_denial(&account("true"), &mount("mine")), None);
+        assert_eq!(unlisted_secret_denial(&account("false"), &mount("other")), None);
         assert_eq!(
-            unlisted(&account("true"), &mount("other")).unwrap(),
+            unlisted_secret_denial(&account("true"), &mount("other")).unwrap(),
             "volume with secret.secretName=\"other\" is not allowed because service account a does not reference that secret"
         );
         let pull = json!({"imagePullSecrets": [{"name": "x"}]});
-        assert!(unlisted(&account("true"), &pull).unwrap().starts_with("imagePullSecrets[0].name=\"x\""));
+        assert!(
+            unlisted_secret_denial(&account("true"), &pull)
+                .unwrap()
+                .starts_with("imagePullSecrets[0].name=\"x\"")
+        );
     }
 }

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::{Attributes, Handles, Operation, Plugin, member};
+use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert};
 
 /// The plugin.
 pub(super) struct StorageObjectInUseProtection;
@@ -22,8 +22,8 @@ impl Plugin for StorageObjectInUseProtection {
         object: &mut Value,
         _: &Handles,
     ) -> Result<(), Status> {
-        let finalizers =
-            member(object, "metadata", json!({})).and_then(|it| member(it, "finalizers", json!([])));
+        let finalizers = get_or_insert(object, "metadata", json!({}))
+            .and_then(|it| get_or_insert(it, "finalizers", json!([])));
         if let (Some(Value::Array(finalizers)), Some(name)) = (finalizers, finalizer(attributes))
             && !finalizers.iter().any(|one| one == name)
         {

@@ -6,7 +6,7 @@ use coracle_api::meta::text;
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::{Attributes, Handles, Operation, Plugin, items, member};
+use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
 
 /// Key of the taint.
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -21,14 +21,14 @@ impl Plugin for TaintNodesByCondition {
     }
 
     async fn admit(&self, _: &Attributes<'_>, object: &mut Value, _: &Handles) -> Result<(), Status> {
-        let Some(spec) = member(object, "spec", json!({})) else { return Ok(()) };
+        let Some(spec) = get_or_insert(object, "spec", json!({})) else { return Ok(()) };
         let tainted = items(spec, "taints")
             .iter()
             .any(|taint| text(taint, "key") == NOT_READY && text(taint, "effect") == "NoSchedule");
         if tainted {
             return Ok(());
         }
-        if let Some(taints) = member(spec, "taints", json!([])).and_then(Value::as_array_mut) {
+        if let Some(taints) = get_or_insert(spec, "taints", json!([])).and_then(Value::as_array_mut) {
             taints.push(json!({"key": NOT_READY, "effect": "NoSchedule"}));
         }
         Ok(())

@@ -13,7 +13,7 @@ use coracle_api::status::Status;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
-use super::{GROUP, PLURAL, RETRY_EVERY};
+use super::{GROUP, PLURAL, RETRY_INTERVAL};
 use crate::loopback::{self, DriftWatch, ResourcePath};
 use crate::registry::Registry;
 use crate::resources::ResourceIndex;
@@ -25,12 +25,12 @@ const ON_START: &str = "onstart";
 /// Always as wanted, and deleted when nothing is served there any more: custom resources.
 const ALWAYS: &str = "true";
 /// Changes that come together are written together.
-const SETTLE: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 /// How many are written at a time.
 const WRITES_MAX: usize = 32;
 
 /// The priority of built-in groups, as kube-apiserver 1.36 has them; discovery lists high ones first.
-const GROUPS: &[(&str, u64)] = &[
+const GROUP_PRIORITIES: &[(&str, u64)] = &[
     ("", 18_000),
     ("apps", 17_800),
     ("events.k8s.io", 17_750),
@@ -53,12 +53,12 @@ const GROUPS: &[(&str, u64)] = &[
     ("resource.k8s.io", 15_900),
 ];
 /// That of built-in groups which Kubernetes does not have.
-const OWN_GROUP: u64 = 15_700;
+const OWN_GROUP_PRIORITY: u64 = 15_700;
 /// Those of a custom group and of each of its versions.
-const CUSTOM: (u64, u64) = (1_000, 100);
+const CUSTOM_PRIORITIES: (u64, u64) = (1_000, 100);
 
 /// Keeps them until the caller drops this.
-pub(super) async fn keep(registry: &Registry) {
+pub(super) async fn run(registry: &Registry) {
     let mut changes = registry.index_changes();
     let mut drift = DriftWatch::new(vec![ResourcePath::v1(GROUP, PLURAL)]);
     let mut is_start = true;
@@ -66,18 +66,18 @@ pub(super) async fn keep(registry: &Registry) {
         changes.mark_unchanged();
         // Armed first, so that what is deleted meanwhile is not missed.
         let armed = drift.arm(registry).await;
-        match armed.and(put_right(registry, is_start).await) {
+        match armed.and(reconcile(registry, is_start).await) {
             Ok(()) => {
                 is_start = false;
                 tokio::select! {
                     changed = changes.changed() => if changed.is_err() { return },
                     () = drift.drifted() => {}
                 }
-                tokio::time::sleep(SETTLE).await;
+                tokio::time::sleep(DEBOUNCE).await;
             }
             Err(status) => {
                 tracing::warn!(%status, "APIServices of this server's groups could not be written");
-                tokio::time::sleep(RETRY_EVERY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }
@@ -91,18 +91,18 @@ enum Step {
     Delete(String),
 }
 
-async fn put_right(registry: &Registry, is_start: bool) -> Result<(), Status> {
-    let stored = registry.lister().everything(GROUP, PLURAL).await?;
+async fn reconcile(registry: &Registry, is_start: bool) -> Result<(), Status> {
+    let stored = registry.lister().list(GROUP, PLURAL).await?;
     let stored: Vec<Value> = stored.iter().filter_map(|object| object.value()).collect();
-    let steps = steps(wanted(&registry.resources()), &stored, is_start);
-    let mut written = stream::iter(steps).map(|step| carry_out(registry, step)).buffer_unordered(WRITES_MAX);
+    let steps = plan(desired_services(&registry.resources()), &stored, is_start);
+    let mut written = stream::iter(steps).map(|step| execute(registry, step)).buffer_unordered(WRITES_MAX);
     while let Some(outcome) = written.next().await {
         outcome?;
     }
     Ok(())
 }
 
-async fn carry_out(registry: &Registry, step: Step) -> Result<(), Status> {
+async fn execute(registry: &Registry, step: Step) -> Result<(), Status> {
     let all = ResourcePath::v1(GROUP, PLURAL);
     let outcome = match &step {
         Step::Create(service) => loopback::create(registry, all, service).await.map(drop),
@@ -119,16 +119,16 @@ async fn carry_out(registry: &Registry, step: Step) -> Result<(), Status> {
 }
 
 /// One APIService for each group version of the index, by name.
-fn wanted(index: &ResourceIndex) -> BTreeMap<String, Value> {
-    let mut wanted = BTreeMap::new();
+fn desired_services(index: &ResourceIndex) -> BTreeMap<String, Value> {
+    let mut desired = BTreeMap::new();
     for row in index.rows() {
         let (group, version) = (&*row.resource.group, &*row.resource.version);
         let name = format!("{version}.{group}");
-        if wanted.contains_key(&name) {
+        if desired.contains_key(&name) {
             continue;
         }
         let (label, (group_priority, priority)) = match row.is_custom() {
-            true => (ALWAYS, CUSTOM),
+            true => (ALWAYS, CUSTOM_PRIORITIES),
             false => (ON_START, priorities(group, version)),
         };
         let mut spec =
@@ -142,16 +142,18 @@ fn wanted(index: &ResourceIndex) -> BTreeMap<String, Value> {
             "metadata": { "name": name, "labels": { LABEL: label } },
             "spec": spec,
         });
-        wanted.insert(name, service);
+        desired.insert(name, service);
     }
-    wanted
+    desired
 }
 
 /// Of a built-in group and one of its versions.
 fn priorities(group: &str, version: &str) -> (u64, u64) {
-    let of_group =
-        GROUPS.iter().find(|(known, _)| *known == group).map_or(OWN_GROUP, |(_, priority)| *priority);
-    let of_version = match (group, version) {
+    let group_priority = GROUP_PRIORITIES
+        .iter()
+        .find(|(known, _)| *known == group)
+        .map_or(OWN_GROUP_PRIORITY, |(_, priority)| *priority);
+    let version_priority = match (group, version) {
         ("", _) => 1,
         ("autoscaling", "v2") => 30,
         ("flowcontrol.apiserver.k8s.io", _) => 21,
@@ -159,25 +161,25 @@ fn priorities(group: &str, version: &str) -> (u64, u64) {
         (_, version) if version.contains("beta") => 12,
         _ => 15,
     };
-    (of_group, of_version)
+    (group_priority, version_priority)
 }
 
-fn steps(mut wanted: BTreeMap<String, Value>, stored: &[Value], is_start: bool) -> Vec<Step> {
+fn plan(mut desired: BTreeMap<String, Value>, stored: &[Value], is_start: bool) -> Vec<Step> {
     let mut steps = Vec::new();
-    let is_kept = |label: &str| label == ALWAYS || is_start && label == ON_START;
+    let is_managed = |label: &str| label == ALWAYS || is_start && label == ON_START;
     for service in stored {
         let label = meta::labels(service).and_then(|labels| labels.get(LABEL)).and_then(Value::as_str);
-        match (wanted.remove(meta::name(service)), label) {
-            (Some(wanted), Some(label)) if is_kept(label) && service["spec"] != wanted["spec"] => {
-                let mut renewed = service.clone();
-                renewed["spec"] = wanted["spec"].clone();
-                steps.push(Step::Update(renewed));
+        match (desired.remove(meta::name(service)), label) {
+            (Some(desired), Some(label)) if is_managed(label) && service["spec"] != desired["spec"] => {
+                let mut updated = service.clone();
+                updated["spec"] = desired["spec"].clone();
+                steps.push(Step::Update(updated));
             }
             (None, Some(ALWAYS)) => steps.push(Step::Delete(meta::name(service).to_owned())),
             _ => {}
         }
     }
-    steps.extend(wanted.into_values().map(Step::Create));
+    steps.extend(desired.into_values().map(Step::Create));
     steps
 }
 
@@ -186,20 +188,20 @@ mod tests {
     use super::*;
 
     fn wanted_of_builtin() -> BTreeMap<String, Value> {
-        wanted(&ResourceIndex::builtin())
+        desired_services(&ResourceIndex::builtin())
     }
 
     #[test]
     fn each_group_version_is_wanted_once() {
-        let wanted = wanted_of_builtin();
+        let desired = wanted_of_builtin();
         let names = ["v1.", "v1.apps", "v2.autoscaling", "v1.apiregistration.k8s.io"];
-        assert!(names.iter().take(3).all(|name| wanted.contains_key(*name)), "{:?}", wanted.keys());
-        let core = &wanted["v1."];
+        assert!(names.iter().take(3).all(|name| desired.contains_key(*name)), "{:?}", desired.keys());
+        let core = &desired["v1."];
         assert_eq!(
             core["spec"],
             json!({"version": "v1", "groupPriorityMinimum": 18_000, "versionPriority": 1})
         );
-        assert_eq!(wanted["v1.apps"]["spec"]["group"], "apps");
+        assert_eq!(desired["v1.apps"]["spec"]["group"], "apps");
     }
 
     #[test]
@@ -210,17 +212,17 @@ mod tests {
         };
         let only = || BTreeMap::from([("v1.apps".to_owned(), with(Some(ON_START), json!({"a": 1})))]);
         let other = json!({"a": 2});
-        assert_eq!(steps(only(), &[with(None, other.clone())], true), []);
-        assert_eq!(steps(only(), &[with(Some(ON_START), other.clone())], false), []);
-        let renewed = Step::Update(with(Some(ON_START), json!({"a": 1})));
-        assert_eq!(steps(only(), &[with(Some(ON_START), other)], true), [renewed]);
-        assert_eq!(steps(only(), &[], false).len(), 1, "one that is gone comes back");
-        assert_eq!(steps(only(), &[], true).len(), 1);
+        assert_eq!(plan(only(), &[with(None, other.clone())], true), []);
+        assert_eq!(plan(only(), &[with(Some(ON_START), other.clone())], false), []);
+        let updated = Step::Update(with(Some(ON_START), json!({"a": 1})));
+        assert_eq!(plan(only(), &[with(Some(ON_START), other)], true), [updated]);
+        assert_eq!(plan(only(), &[], false).len(), 1, "one that is gone comes back");
+        assert_eq!(plan(only(), &[], true).len(), 1);
     }
 
     #[test]
     fn those_of_custom_resources_go_with_them() {
         let gone = json!({"metadata": {"name": "v1.gold.test", "labels": { LABEL: ALWAYS }}, "spec": {}});
-        assert_eq!(steps(BTreeMap::new(), &[gone], false), [Step::Delete("v1.gold.test".to_owned())]);
+        assert_eq!(plan(BTreeMap::new(), &[gone], false), [Step::Delete("v1.gold.test".to_owned())]);
     }
 }

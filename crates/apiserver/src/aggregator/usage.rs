@@ -27,9 +27,9 @@ pub(crate) const API_SERVICE: &str = "v1beta1.metrics.k8s.io";
 /// What kubelets are asked.
 const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
 /// Kubelets that are asked at the same time.
-const ASKED_MAX: usize = 32;
+const SCRAPES_MAX: usize = 32;
 /// How long one may take; the others' answers are given without it.
-const LIMIT: Duration = Duration::from_secs(5);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Over how long kubelets that do not say take their rates.
 const WINDOW_DEFAULT: &str = "10s";
 
@@ -58,7 +58,7 @@ pub(crate) fn resources() -> Vec<Resource> {
 ///
 /// # Errors
 /// 404 for what is not there or not measured, 405 for anything but reading.
-pub(crate) async fn answer(registry: &Registry, info: &RequestInfo) -> Result<Value, Status> {
+pub(crate) async fn handle(registry: &Registry, info: &RequestInfo) -> Result<Value, Status> {
     if !matches!(info.verb, Verb::Get | Verb::List) {
         return Err(Status::method_unknown());
     }
@@ -69,31 +69,26 @@ pub(crate) async fn answer(registry: &Registry, info: &RequestInfo) -> Result<Va
         "pods" => "PodMetrics",
         _ => return Err(Status::no_such_path()),
     };
-    let wanted = |object: &Value| {
+    let is_selected = |object: &Value| {
         info.name.as_deref().is_none_or(|name| meta::name(object) == name)
             && info.namespace.as_deref().is_none_or(|namespace| meta::namespace(object) == namespace)
             && selector.matches_object(object)
     };
-    let mut objects: Vec<Value> = registry
-        .lister()
-        .everything("", &info.plural)
-        .await?
-        .iter()
-        .filter_map(|object| object.value())
-        .collect();
-    objects.retain(wanted);
-    let nodes = registry.lister().everything("", "nodes").await?;
+    let mut objects: Vec<Value> =
+        registry.lister().list("", &info.plural).await?.iter().filter_map(|object| object.value()).collect();
+    objects.retain(is_selected);
+    let nodes = registry.lister().list("", "nodes").await?;
     let mut nodes: Vec<Value> = nodes.iter().filter_map(|node| node.value()).collect();
     let node_of = |object: &Value| match kind {
         "NodeMetrics" => meta::name(object).to_owned(),
         _ => object.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default().to_owned(),
     };
     nodes.retain(|node| objects.iter().any(|object| node_of(object) == meta::name(node)));
-    let asked = stream::iter(nodes).map(|node| ask(registry, node)).buffer_unordered(ASKED_MAX);
-    let summaries: HashMap<String, Value> = asked.filter_map(std::future::ready).collect().await;
+    let scrapes = stream::iter(nodes).map(|node| scrape(registry, node)).buffer_unordered(SCRAPES_MAX);
+    let summaries: HashMap<String, Value> = scrapes.filter_map(std::future::ready).collect().await;
     let metrics = objects.iter().filter_map(|object| {
         let summary = summaries.get(&node_of(object))?;
-        if kind == "NodeMetrics" { of_node(object, summary) } else { of_pod(object, summary) }
+        if kind == "NodeMetrics" { node_metrics(object, summary) } else { pod_metrics(object, summary) }
     });
     let mut items: Vec<Value> = metrics.collect();
     if let Some(name) = &info.name {
@@ -109,9 +104,9 @@ pub(crate) async fn answer(registry: &Registry, info: &RequestInfo) -> Result<Va
 }
 
 /// What a node's kubelet has measured, with the node's name; `None` where it does not say.
-async fn ask(registry: &Registry, node: Value) -> Option<(String, Value)> {
+async fn scrape(registry: &Registry, node: Value) -> Option<(String, Value)> {
     let name = meta::name(&node).to_owned();
-    match registry.outbound().get_from_kubelet(&node, SUMMARY, LIMIT).await {
+    match registry.outbound().get_from_kubelet(&node, SUMMARY, SCRAPE_TIMEOUT).await {
         Ok(summary) => Some((name, summary)),
         Err(why) => {
             tracing::debug!(%name, %why, "a node does not say what it uses");
@@ -120,35 +115,35 @@ async fn ask(registry: &Registry, node: Value) -> Option<(String, Value)> {
     }
 }
 
-fn of_node(node: &Value, summary: &Value) -> Option<Value> {
-    let measured = summary.get("node")?;
-    let mut metrics = object("NodeMetrics", node, measured);
-    metrics["usage"] = usage(measured)?;
+fn node_metrics(node: &Value, summary: &Value) -> Option<Value> {
+    let stats = summary.get("node")?;
+    let mut metrics = metrics_object("NodeMetrics", node, stats);
+    metrics["usage"] = usage(stats)?;
     Some(metrics)
 }
 
-fn of_pod(pod: &Value, summary: &Value) -> Option<Value> {
+fn pod_metrics(pod: &Value, summary: &Value) -> Option<Value> {
     let pods = summary.get("pods")?.as_array()?;
     let is_pod = |one: &&Value| {
         let own = one.pointer("/podRef").unwrap_or(&Value::Null);
         text(own, "name") == meta::name(pod) && text(own, "namespace") == meta::namespace(pod)
     };
-    let measured = pods.iter().find(is_pod)?;
-    let containers = measured.get("containers")?.as_array()?;
+    let stats = pods.iter().find(is_pod)?;
+    let containers = stats.get("containers")?.as_array()?;
     let containers =
         containers.iter().filter_map(|one| Some(json!({ "name": one["name"], "usage": usage(one)? })));
     let containers: Vec<Value> = containers.collect();
-    let mut metrics = object("PodMetrics", pod, measured);
+    let mut metrics = metrics_object("PodMetrics", pod, stats);
     metrics["containers"] = containers.into();
     Some(metrics)
 }
 
 /// The part that both have.
-fn object(kind: &str, of: &Value, measured: &Value) -> Value {
+fn metrics_object(kind: &str, source: &Value, stats: &Value) -> Value {
     let mut metadata =
-        json!({ "name": meta::name(of), "creationTimestamp": time::seconds(Timestamp::now()) });
+        json!({ "name": meta::name(source), "creationTimestamp": time::seconds(Timestamp::now()) });
     for key in ["namespace", "labels"] {
-        if let Some(value) = of["metadata"].get(key) {
+        if let Some(value) = source["metadata"].get(key) {
             metadata[key] = value.clone();
         }
     }
@@ -156,13 +151,13 @@ fn object(kind: &str, of: &Value, measured: &Value) -> Value {
         "kind": kind,
         "apiVersion": format!("{GROUP}/{VERSION}"),
         "metadata": metadata,
-        "timestamp": measured.pointer("/cpu/time"),
-        "window": measured.pointer("/cpu/window").and_then(Value::as_str).unwrap_or(WINDOW_DEFAULT),
+        "timestamp": stats.pointer("/cpu/time"),
+        "window": stats.pointer("/cpu/window").and_then(Value::as_str).unwrap_or(WINDOW_DEFAULT),
     })
 }
 
-fn usage(measured: &Value) -> Option<Value> {
-    let number = |pointer: &str| measured.pointer(pointer).and_then(Value::as_u64);
+fn usage(stats: &Value) -> Option<Value> {
+    let number = |pointer: &str| stats.pointer(pointer).and_then(Value::as_u64);
     let (cpu, memory) = (number("/cpu/usageNanoCores")?, number("/memory/workingSetBytes")?);
     Some(json!({ "cpu": format!("{cpu}n"), "memory": format!("{}Ki", memory / 1024) }))
 }
@@ -173,18 +168,18 @@ mod tests {
 
     #[test]
     fn a_summary_becomes_metrics() {
-        let measured = |cores: u64| json!({"time": "T", "usageNanoCores": cores});
+        let stats = |cores: u64| json!({"time": "T", "usageNanoCores": cores});
         let summary = json!({
-            "node": {"cpu": measured(7), "memory": {"workingSetBytes": 4096}},
-            "pods": [{"podRef": {"name": "p", "namespace": "n"}, "cpu": measured(5), "containers": [
-                {"name": "c", "cpu": measured(5), "memory": {"workingSetBytes": 2048}}, {"name": "new"}]}],
+            "node": {"cpu": stats(7), "memory": {"workingSetBytes": 4096}},
+            "pods": [{"podRef": {"name": "p", "namespace": "n"}, "cpu": stats(5), "containers": [
+                {"name": "c", "cpu": stats(5), "memory": {"workingSetBytes": 2048}}, {"name": "new"}]}],
         });
-        let node = of_node(&json!({"metadata": {"name": "a", "labels": {"x": "y"}}}), &summary).unwrap();
+        let node = node_metrics(&json!({"metadata": {"name": "a", "labels": {"x": "y"}}}), &summary).unwrap();
         assert_eq!(node["usage"], json!({"cpu": "7n", "memory": "4Ki"}));
         assert_eq!((&node["timestamp"], &node["metadata"]["labels"]["x"]), (&json!("T"), &json!("y")));
-        let pod = of_pod(&json!({"metadata": {"name": "p", "namespace": "n"}}), &summary).unwrap();
+        let pod = pod_metrics(&json!({"metadata": {"name": "p", "namespace": "n"}}), &summary).unwrap();
         let containers = json!([{"name": "c", "usage": {"cpu": "5n", "memory": "2Ki"}}]);
         assert_eq!((&pod["containers"], &pod["window"]), (&containers, &json!("10s")));
-        assert_eq!(of_pod(&json!({"metadata": {"name": "q", "namespace": "n"}}), &summary), None);
+        assert_eq!(pod_metrics(&json!({"metadata": {"name": "q", "namespace": "n"}}), &summary), None);
     }
 }

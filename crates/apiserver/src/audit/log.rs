@@ -30,7 +30,7 @@ pub struct LogConfig {
 /// When the file cannot be opened.
 pub(super) fn open(config: LogConfig) -> io::Result<mpsc::Sender<Vec<u8>>> {
     let mut log = Log { file: None, size: 0, config };
-    log.begin()?;
+    log.open_file()?;
     let (sender, mut lines) = mpsc::channel::<Vec<u8>>(QUEUE_MAX);
     std::thread::Builder::new().name("audit-log".to_owned()).spawn(move || {
         while let Some(line) = lines.blocking_recv() {
@@ -50,7 +50,7 @@ struct Log {
 }
 
 impl Log {
-    fn begin(&mut self) -> io::Result<()> {
+    fn open_file(&mut self) -> io::Result<()> {
         if self.config.path.as_os_str() == "-" {
             return Ok(());
         }
@@ -70,8 +70,8 @@ impl Log {
         }
         if self.size > 0 && self.size + line.len() as u64 > self.config.max_bytes {
             fs::rename(&self.config.path, self.backup_path())?;
-            self.begin()?;
-            self.forget_old()?;
+            self.open_file()?;
+            self.prune_backups()?;
         }
         if let Some(file) = &mut self.file {
             file.write_all(line)?;
@@ -83,20 +83,20 @@ impl Log {
     /// `audit.log` becomes `audit-<time>.log`.
     fn backup_path(&self) -> PathBuf {
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H-%M-%S%.6f");
-        let (stem, extension) = parts(&self.config.path);
+        let (stem, extension) = stem_and_extension(&self.config.path);
         self.config.path.with_file_name(format!("{stem}-{now}{extension}"))
     }
 
-    fn forget_old(&self) -> io::Result<()> {
-        let (stem, extension) = parts(&self.config.path);
-        let beginning = format!("{stem}-");
+    fn prune_backups(&self) -> io::Result<()> {
+        let (stem, extension) = stem_and_extension(&self.config.path);
+        let prefix = format!("{stem}-");
         let folder =
             self.config.path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut old = Vec::new();
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.starts_with(&beginning) && name.ends_with(&extension) {
+            if name.starts_with(&prefix) && name.ends_with(&extension) {
                 old.push((entry.metadata()?.modified()?, entry.path()));
             }
         }
@@ -104,8 +104,8 @@ impl Log {
         let (now, config) = (SystemTime::now(), &self.config);
         for (rank, (written, path)) in old.into_iter().enumerate() {
             let age = now.duration_since(written).unwrap_or_default();
-            let is_many = config.max_backups > 0 && rank >= config.max_backups;
-            if is_many || (!config.max_age.is_zero() && age > config.max_age) {
+            let is_excess = config.max_backups > 0 && rank >= config.max_backups;
+            if is_excess || (!config.max_age.is_zero() && age > config.max_age) {
                 fs::remove_file(path)?;
             }
         }
@@ -114,7 +114,7 @@ impl Log {
 }
 
 /// The name of a file before its extension, and the extension with its dot.
-fn parts(path: &Path) -> (String, String) {
+fn stem_and_extension(path: &Path) -> (String, String) {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     (stem, path.extension().map(|end| format!(".{}", end.to_string_lossy())).unwrap_or_default())
 }
@@ -133,7 +133,7 @@ mod tests {
             max_age: Duration::ZERO,
         };
         let mut log = Log { config: config.clone(), file: None, size: 0 };
-        log.begin().unwrap();
+        log.open_file().unwrap();
         for _ in 0..6 {
             log.write(b"12345678\n").unwrap();
         }

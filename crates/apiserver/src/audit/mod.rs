@@ -74,35 +74,35 @@ impl Audit {
     }
 
     /// The record of a new request.
-    pub(crate) fn record(&self, id: &str) -> Arc<Record> {
-        let noted = Noted { id: id.to_owned(), received: Timestamp::now(), ..Noted::default() };
-        Arc::new(Record { audit: self.clone(), noted: Mutex::new(noted) })
+    pub(crate) fn new_context(&self, id: &str) -> Arc<AuditContext> {
+        let state = AuditState { id: id.to_owned(), received: Timestamp::now(), ..AuditState::default() };
+        Arc::new(AuditContext { audit: self.clone(), state: Mutex::new(state) })
     }
 }
 
 tokio::task_local! {
     /// The record of the request that a task answers.
-    static CURRENT: Arc<Record>;
+    static CURRENT: Arc<AuditContext>;
 }
 
 /// Notes something about the request that this task answers; `value` is made only where somebody
 /// reads it.
 pub(crate) fn annotate(key: impl Into<String>, value: impl FnOnce() -> String) {
     // Without a record nothing is written down.
-    let _ = CURRENT.try_with(|record| record.annotate(key.into(), value()));
+    let _ = CURRENT.try_with(|context| context.annotate(key.into(), value()));
 }
 
 /// What is known of one request.
-pub(crate) struct Record {
+pub(crate) struct AuditContext {
     audit: Audit,
-    noted: Mutex<Noted>,
+    state: Mutex<AuditState>,
 }
 
 #[derive(Default)]
-struct Noted {
+struct AuditState {
     id: String,
     received: Timestamp,
-    demand: RequestAuditConfig,
+    config: RequestAuditConfig,
     /// Who it was before impersonation.
     actor: Option<UserInfo>,
     event: Value,
@@ -111,65 +111,62 @@ struct Noted {
     annotations: BTreeMap<String, String>,
 }
 
-impl Record {
+impl AuditContext {
     /// The record that a request carries.
-    pub(crate) fn of(parts: &Parts) -> Option<&Arc<Self>> {
+    pub(crate) fn from_parts(parts: &Parts) -> Option<&Arc<Self>> {
         parts.extensions.get::<Arc<Self>>()
     }
 
     /// Runs what answers the request, so that it can [`annotate`] it.
-    pub(crate) fn watching<T>(
-        self: Arc<Self>,
-        answering: impl Future<Output = T>,
-    ) -> impl Future<Output = T> {
-        CURRENT.scope(self, answering)
+    pub(crate) fn scope<T>(self: Arc<Self>, handler: impl Future<Output = T>) -> impl Future<Output = T> {
+        CURRENT.scope(self, handler)
     }
 
     /// Notes something about the request.
     pub(crate) fn annotate(&self, key: String, value: String) {
-        self.noted.lock().annotations.insert(key, value);
+        self.state.lock().annotations.insert(key, value);
     }
 
     /// The credential's own user; another may act in the end.
-    pub(crate) fn authenticated(&self, actor: &UserInfo) {
-        self.noted.lock().actor = Some(actor.clone());
+    pub(crate) fn set_actor(&self, actor: &UserInfo) {
+        self.state.lock().actor = Some(actor.clone());
     }
 
     /// Who asks for what is known now.
-    pub(crate) async fn received(&self, parts: &Parts, info: &RequestInfo, user: &UserInfo) {
+    pub(crate) async fn log_received(&self, parts: &Parts, info: &RequestInfo, user: &UserInfo) {
         let line = {
-            let mut noted = self.noted.lock();
-            noted.demand = self.audit.policy.evaluate(&attributes(user, info));
-            noted.event = event(&noted, parts, info, user);
-            noted.line(Stage::RequestReceived, None)
+            let mut state = self.state.lock();
+            state.config = self.audit.policy.evaluate(&attributes(user, info));
+            state.event = base_event(&state, parts, info, user);
+            state.line(Stage::RequestReceived, None)
         };
         self.write(line).await;
     }
 
     /// Whether objects of this level are wanted.
-    pub(crate) fn wants(&self, level: Level) -> bool {
-        self.noted.lock().demand.level >= level
+    pub(crate) fn is_enabled(&self, level: Level) -> bool {
+        self.state.lock().config.level >= level
     }
 
     /// The object that the client sent.
-    pub(crate) fn request(&self, object: Value) {
-        self.noted.lock().request = Some(object);
+    pub(crate) fn set_request(&self, object: Value) {
+        self.state.lock().request = Some(object);
     }
 
     /// The object that it gets.
-    pub(crate) fn response(&self, object: Value) {
-        self.noted.lock().response = Some(object);
+    pub(crate) fn set_response(&self, object: Value) {
+        self.state.lock().response = Some(object);
     }
 
     /// A stage of the answer is reached.
-    pub(crate) async fn answered(&self, stage: Stage, code: StatusCode) {
-        let line = self.noted.lock().line(stage, Some(code));
+    pub(crate) async fn log_stage(&self, stage: Stage, code: StatusCode) {
+        let line = self.state.lock().line(stage, Some(code));
         self.write(line).await;
     }
 
     /// Tells the end of an answer that streams when it is dropped.
-    pub(crate) fn until_end(self: &Arc<Self>, code: StatusCode) -> PendingCompletion {
-        PendingCompletion { record: self.clone(), code }
+    pub(crate) fn completion_guard(self: &Arc<Self>, code: StatusCode) -> PendingCompletion {
+        PendingCompletion { context: self.clone(), code }
     }
 
     async fn write(&self, line: Option<Vec<u8>>) {
@@ -183,25 +180,25 @@ impl Record {
 
 /// An answer that still streams.
 pub(crate) struct PendingCompletion {
-    record: Arc<Record>,
+    context: Arc<AuditContext>,
     code: StatusCode,
 }
 
 impl Drop for PendingCompletion {
     fn drop(&mut self) {
-        let line = self.record.noted.lock().line(Stage::ResponseComplete, Some(self.code));
+        let line = self.context.state.lock().line(Stage::ResponseComplete, Some(self.code));
         if let Some(line) = line
-            && let Err(error) = self.record.audit.log.try_send(line)
+            && let Err(error) = self.context.audit.log.try_send(line)
         {
             tracing::error!(%error, "the end of a stream is missing in the audit log");
         }
     }
 }
 
-impl Noted {
+impl AuditState {
     /// The event of a stage; `None` where it is not wanted.
     fn line(&self, stage: Stage, code: Option<StatusCode>) -> Option<Vec<u8>> {
-        if self.demand.level == Level::None || self.demand.omitted.contains(&stage) {
+        if self.config.level == Level::None || self.config.omit_stages.contains(&stage) {
             return None;
         }
         let mut event = self.event.clone();
@@ -215,7 +212,7 @@ impl Noted {
         }
         let bare = |object: &Value| {
             let mut object = object.clone();
-            if self.demand.without_managers {
+            if self.config.omit_managed_fields {
                 meta::set(&mut object, "managedFields", Value::Null);
             }
             object
@@ -233,17 +230,17 @@ impl Noted {
 }
 
 /// What all events of a request have in common.
-fn event(noted: &Noted, parts: &Parts, info: &RequestInfo, user: &UserInfo) -> Value {
-    let actor = noted.actor.as_ref().unwrap_or(user);
+fn base_event(state: &AuditState, parts: &Parts, info: &RequestInfo, user: &UserInfo) -> Value {
+    let actor = state.actor.as_ref().unwrap_or(user);
     let mut event = json!({
         "kind": "Event",
         "apiVersion": "audit.k8s.io/v1",
-        "level": format!("{:?}", noted.demand.level),
-        "auditID": noted.id,
+        "level": format!("{:?}", state.config.level),
+        "auditID": state.id,
         "requestURI": parts.uri.path_and_query().map(ToString::to_string),
         "verb": info.verb.as_str(),
         "user": actor,
-        "requestReceivedTimestamp": time::micros(noted.received),
+        "requestReceivedTimestamp": time::micros(state.received),
     });
     if actor != user {
         event["impersonatedUser"] = json!(user);

@@ -106,9 +106,9 @@ pub(crate) struct RequestAuditConfig {
     /// How much.
     pub(crate) level: Level,
     /// Stages that are left out.
-    pub(crate) omitted: Vec<Stage>,
+    pub(crate) omit_stages: Vec<Stage>,
     /// Whether `managedFields` are left out of objects.
-    pub(crate) without_managers: bool,
+    pub(crate) omit_managed_fields: bool,
 }
 
 impl Policy {
@@ -128,40 +128,40 @@ impl Policy {
     }
 
     /// What is demanded of a request.
-    pub(crate) fn evaluate(&self, what: &Attributes<'_>) -> RequestAuditConfig {
-        let Some(rule) = self.rules.iter().find(|rule| rule.fits(what)) else {
+    pub(crate) fn evaluate(&self, attributes: &Attributes<'_>) -> RequestAuditConfig {
+        let Some(rule) = self.rules.iter().find(|rule| rule.matches(attributes)) else {
             return RequestAuditConfig::default();
         };
         // Nobody learns secrets from the log.
         let is_secret = matches!(
-            what.target,
+            attributes.target,
             Target::Resource { plural: "secrets" | "tokenreviews", .. }
                 | Target::Resource { subresource: Some("token"), .. }
         );
         RequestAuditConfig {
             level: if is_secret { rule.level.min(Level::Metadata) } else { rule.level },
-            omitted: [&self.omit_stages[..], &rule.omit_stages].concat(),
-            without_managers: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
+            omit_stages: [&self.omit_stages[..], &rule.omit_stages].concat(),
+            omit_managed_fields: rule.omit_managed_fields.unwrap_or(self.omit_managed_fields),
         }
     }
 }
 
 impl Rule {
-    fn fits(&self, what: &Attributes<'_>) -> bool {
+    fn matches(&self, attributes: &Attributes<'_>) -> bool {
         let has = |list: &[String], one: &str| list.is_empty() || list.iter().any(|known| known == one);
-        let in_group =
-            self.user_groups.is_empty() || what.groups.iter().any(|group| self.user_groups.contains(group));
-        if !has(&self.users, what.user) || !in_group || !has(&self.verbs, what.verb) {
+        let in_group = self.user_groups.is_empty()
+            || attributes.groups.iter().any(|group| self.user_groups.contains(group));
+        if !has(&self.users, attributes.user) || !in_group || !has(&self.verbs, attributes.verb) {
             return false;
         }
-        match what.target {
+        match attributes.target {
             Target::Path(path) => {
                 let is_for_objects = !self.resources.is_empty() || !self.namespaces.is_empty();
-                let fits = |url: &String| match url.strip_suffix('*') {
-                    Some(beginning) => path.starts_with(beginning),
+                let is_match = |url: &String| match url.strip_suffix('*') {
+                    Some(prefix) => path.starts_with(prefix),
                     None => path == url,
                 };
-                self.non_resource_urls.iter().any(fits)
+                self.non_resource_urls.iter().any(is_match)
                     || (self.non_resource_urls.is_empty() && !is_for_objects)
             }
             Target::Resource { group, plural, subresource, namespace, name } => {
@@ -170,7 +170,7 @@ impl Rule {
                     Some(own) => part == format!("{plural}/*") || part == format!("*/{own}"),
                     None => false,
                 };
-                let fits = |one: &Resources| {
+                let is_match = |one: &Resources| {
                     one.group == group
                         && (one.resources.is_empty()
                             || one.resources.iter().any(|own| *own == part || own == "*" || any_of(own)))
@@ -178,7 +178,7 @@ impl Rule {
                 };
                 self.non_resource_urls.is_empty()
                     && has(&self.namespaces, namespace.unwrap_or_default())
-                    && (self.resources.is_empty() || self.resources.iter().any(fits))
+                    && (self.resources.is_empty() || self.resources.iter().any(is_match))
             }
         }
     }

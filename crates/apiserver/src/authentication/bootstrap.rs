@@ -43,7 +43,7 @@ pub(crate) enum BootstrapTokenError {
 }
 
 /// Whether a bearer token has the form of a bootstrap token, and its two parts.
-pub(super) fn parts(token: &str) -> Option<(&str, &str)> {
+pub(super) fn parse(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
     let plain = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     (id.len() == 6 && secret.len() == 16 && plain(id) && plain(secret)).then_some((id, secret))
@@ -53,7 +53,7 @@ pub(super) fn parts(token: &str) -> Option<(&str, &str)> {
 ///
 /// # Errors
 /// Why it is refused, for the log.
-pub(super) async fn user(
+pub(super) async fn authenticate(
     registry: &Registry,
     id: &str,
     secret: &str,
@@ -142,9 +142,9 @@ mod tests {
 
     #[test]
     fn the_form_tells_them_from_other_tokens() {
-        assert_eq!(parts("abcdef.0123456789abcdef"), Some(("abcdef", "0123456789abcdef")));
+        assert_eq!(parse("abcdef.0123456789abcdef"), Some(("abcdef", "0123456789abcdef")));
         for other in ["abcdef.0123456789abcde", "ABCDEF.0123456789abcdef", "a.b.c", "", "abcdef"] {
-            assert_eq!(parts(other), None, "{other}");
+            assert_eq!(parse(other), None, "{other}");
         }
     }
 

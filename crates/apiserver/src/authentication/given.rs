@@ -6,7 +6,7 @@ use coracle_api::user::UserInfo;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::outbound::{CallError, Outbound, Remote};
+use crate::outbound::{CallError, Outbound, ReviewWebhook};
 
 /// A line of a token file that does not say whose token it has.
 #[derive(Debug, thiserror::Error)]
@@ -22,17 +22,17 @@ pub(crate) enum ReviewError {
     #[error(transparent)]
     Call(#[from] CallError),
     /// It refuses the token, in its own words.
-    #[error("{why}")]
-    Refused { why: String },
+    #[error("{message}")]
+    Refused { message: String },
     #[error("the webhook names no user")]
     NoUser,
 }
 
 /// The lines of a token file: `token,user,uid[,"group1,group2"]`.
 #[derive(Default)]
-pub(super) struct GivenTokens(HashMap<[u8; 32], UserInfo>);
+pub(super) struct StaticTokens(HashMap<[u8; 32], UserInfo>);
 
-impl GivenTokens {
+impl StaticTokens {
     /// Reads the lines.
     ///
     /// # Errors
@@ -41,7 +41,7 @@ impl GivenTokens {
         let mut tokens = HashMap::new();
         for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
             let incomplete = TokenFileError { line: number + 1 };
-            let [token, name, uid, groups @ ..] = &fields(line)[..] else { return Err(incomplete) };
+            let [token, name, uid, groups @ ..] = &split_csv(line)[..] else { return Err(incomplete) };
             if token.is_empty() || name.is_empty() {
                 return Err(incomplete);
             }
@@ -64,7 +64,7 @@ impl GivenTokens {
 }
 
 /// The fields of a line of comma-separated values, which quotes may hold together.
-fn fields(line: &str) -> Vec<String> {
+fn split_csv(line: &str) -> Vec<String> {
     let (mut all, mut quoted) = (vec![String::new()], false);
     for c in line.trim().chars() {
         match c {
@@ -80,8 +80,8 @@ fn fields(line: &str) -> Vec<String> {
 ///
 /// # Errors
 /// When it does not know, or does not answer.
-pub(super) async fn reviewed(
-    remote: &Remote,
+pub(super) async fn review_token(
+    remote: &ReviewWebhook,
     outbound: &Outbound,
     token: &str,
 ) -> Result<UserInfo, ReviewError> {
@@ -90,12 +90,12 @@ pub(super) async fn reviewed(
         "apiVersion": "authentication.k8s.io/v1",
         "spec": { "token": token },
     });
-    let answer = remote.review(outbound, &review).await?;
-    let status = answer.get("status").unwrap_or(&Value::Null);
+    let response = remote.review(outbound, &review).await?;
+    let status = response.get("status").unwrap_or(&Value::Null);
     if status.get("authenticated") != Some(&Value::Bool(true)) {
-        let why =
+        let message =
             status.get("error").and_then(Value::as_str).unwrap_or("the webhook does not know the token");
-        return Err(ReviewError::Refused { why: why.to_owned() });
+        return Err(ReviewError::Refused { message: message.to_owned() });
     }
     let user = status.get("user").unwrap_or(&Value::Null);
     let text = |key: &str| user.get(key).and_then(Value::as_str).unwrap_or_default();
@@ -106,12 +106,12 @@ pub(super) async fn reviewed(
         let all = value.and_then(Value::as_array).into_iter().flatten();
         all.filter_map(Value::as_str).map(str::to_owned).collect()
     };
-    let mut known = UserInfo::new(text("username"), list(user.get("groups")));
-    known.uid = text("uid").to_owned();
+    let mut user_info = UserInfo::new(text("username"), list(user.get("groups")));
+    user_info.uid = text("uid").to_owned();
     for (key, values) in user.get("extra").and_then(Value::as_object).into_iter().flatten() {
-        known.extra.insert(key.clone(), list(Some(values)));
+        user_info.extra.insert(key.clone(), list(Some(values)));
     }
-    Ok(known)
+    Ok(user_info)
 }
 
 #[cfg(test)]
@@ -120,11 +120,11 @@ mod tests {
 
     #[test]
     fn a_token_file_names_users_and_groups() {
-        let tokens = GivenTokens::parse("s3cret,ann,7,\"devs, ops\"\n\nother,bob,8\n").unwrap();
+        let tokens = StaticTokens::parse("s3cret,ann,7,\"devs, ops\"\n\nother,bob,8\n").unwrap();
         let ann = tokens.user("s3cret").unwrap();
         assert_eq!((ann.name.as_str(), ann.uid.as_str()), ("ann", "7"));
         assert!(ann.in_group("devs") && ann.in_group("ops") && ann.in_group(UserInfo::AUTHENTICATED));
         assert!(tokens.user("other").is_some() && tokens.user("S3CRET").is_none());
-        assert!(GivenTokens::parse("a,b").is_err() && GivenTokens::parse(",b,c").is_err());
+        assert!(StaticTokens::parse("a,b").is_err() && StaticTokens::parse(",b,c").is_err());
     }
 }

@@ -39,12 +39,12 @@ pub(super) async fn apply(
     headers: &HeaderMap,
     authorizer: &Authorizer,
 ) -> Result<UserInfo, Status> {
-    let Some(wanted) = wanted(headers)? else { return Ok(actor) };
-    for target in wanted.targets() {
+    let Some(requested) = parse_headers(headers)? else { return Ok(actor) };
+    for target in requested.targets() {
         authorizer.require(&actor, "impersonate", target).await?;
     }
-    tracing::debug!(actor = %actor.name, user = %wanted.name, "impersonation");
-    Ok(become_user(wanted))
+    tracing::debug!(actor = %actor.name, user = %requested.name, "impersonation");
+    Ok(to_user_info(requested))
 }
 
 impl ImpersonatedUser {
@@ -75,7 +75,7 @@ fn target<'a>(
     Target::Resource { group, plural, subresource, namespace, name: Some(name) }
 }
 
-fn wanted(headers: &HeaderMap) -> Result<Option<ImpersonatedUser>, Status> {
+fn parse_headers(headers: &HeaderMap) -> Result<Option<ImpersonatedUser>, Status> {
     if !headers.keys().any(|name| name.as_str().starts_with(PREFIX)) {
         return Ok(None);
     }
@@ -101,17 +101,17 @@ fn wanted(headers: &HeaderMap) -> Result<Option<ImpersonatedUser>, Status> {
     }
 }
 
-fn become_user(wanted: ImpersonatedUser) -> UserInfo {
-    let ImpersonatedUser { name, uid, mut groups, extra } = wanted;
+fn to_user_info(requested: ImpersonatedUser) -> UserInfo {
+    let ImpersonatedUser { name, uid, mut groups, extra } = requested;
     if let Some((namespace, _)) = service_account(&name).filter(|_| groups.is_empty()) {
         groups = vec!["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")];
     }
-    let known = |group: &str| groups.iter().any(|g| g == group);
+    let has_group = |group: &str| groups.iter().any(|g| g == group);
     if name == ANONYMOUS {
-        if !known(UserInfo::UNAUTHENTICATED) {
+        if !has_group(UserInfo::UNAUTHENTICATED) {
             groups.push(UserInfo::UNAUTHENTICATED.to_owned());
         }
-    } else if !known(UserInfo::AUTHENTICATED) && !known(UserInfo::UNAUTHENTICATED) {
+    } else if !has_group(UserInfo::AUTHENTICATED) && !has_group(UserInfo::UNAUTHENTICATED) {
         groups.push(UserInfo::AUTHENTICATED.to_owned());
     }
     UserInfo { name, uid: uid.unwrap_or_default(), groups, extra }

@@ -18,7 +18,7 @@ use crate::storage::Object;
 
 /// The user of a certificate that TLS has verified.
 pub(crate) fn certificate_user(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
-    let Subject { user, groups, uid } = Subject::of(certificate)?;
+    let Subject { user, groups, uid } = Subject::from_certificate(certificate)?;
     Some(UserInfo { uid: uid.unwrap_or_default(), ..UserInfo::new(user, groups) })
 }
 
@@ -44,7 +44,7 @@ impl BoundNode {
     }
 
     /// Whether `node` is this very Node, and nobody has asked for its deletion.
-    pub(crate) fn is(&self, node: &Object) -> bool {
+    pub(crate) fn matches(&self, node: &Object) -> bool {
         #[derive(Deserialize)]
         struct Node {
             metadata: Metadata,
@@ -68,12 +68,12 @@ impl BoundNode {
         let Some(cached) = lister.lookup("", "nodes", "", self.name()).await? else {
             return Err(Status::unauthorized());
         };
-        if self.is(&cached) {
+        if self.matches(&cached) {
             return Ok(());
         }
         // The cache may still have the Node that had the name before.
-        match Box::pin(lister.lookup_newest("", "nodes", "", self.name())).await {
-            Ok(newest) if self.is(&newest) => Ok(()),
+        match Box::pin(lister.get_latest("", "nodes", "", self.name())).await {
+            Ok(newest) if self.matches(&newest) => Ok(()),
             Err(status) if status.code != 404 => Err(status),
             _ => Err(Status::unauthorized()),
         }

@@ -14,9 +14,9 @@ use tokio::sync::Mutex;
 use crate::outbound::{AddressError, CallError, Outbound, Server};
 
 /// How long an issuer may take to tell its keys.
-const LIMIT: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How soon an issuer is asked again when a token names a key that it has not told.
-const REFETCH_PAUSE: Duration = Duration::from_secs(10);
+const REFETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Where an issuer tells about itself (OpenID Connect Discovery).
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
@@ -58,7 +58,7 @@ impl Anonymous {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Authenticator {
-    issuer: IssuerPlace,
+    issuer: IssuerConfig,
     #[serde(default)]
     claim_validation_rules: Vec<Rule>,
     claim_mappings: Mappings,
@@ -68,7 +68,7 @@ struct Authenticator {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct IssuerPlace {
+struct IssuerConfig {
     url: String,
     #[serde(default, rename = "discoveryURL")]
     discovery_url: String,
@@ -160,8 +160,8 @@ pub(crate) enum IssuerTokenError {
     /// The issuer does not say where its keys are.
     #[error(transparent)]
     Address(#[from] AddressError),
-    #[error("the issuer calls itself {told:?}, not {url:?}")]
-    OtherIssuer { told: String, url: String },
+    #[error("the issuer calls itself {reported:?}, not {url:?}")]
+    IssuerMismatch { reported: String, url: String },
     #[error("{issuer} does not know the token's key")]
     UnknownKey { issuer: String },
     /// It was not signed by the issuer, has expired, or is meant for others.
@@ -204,7 +204,7 @@ impl Configuration {
 
 /// An issuer whose tokens are believed.
 pub(super) struct Issuer {
-    told: Authenticator,
+    config: Authenticator,
     server: Server,
     discovery: String,
     programs: Vec<(String, Program)>,
@@ -213,69 +213,77 @@ pub(super) struct Issuer {
 
 #[derive(Default)]
 struct Keys {
-    known: Option<ForeignKeys>,
-    asked: Option<Instant>,
+    jwks: Option<ForeignKeys>,
+    fetched_at: Option<Instant>,
 }
 
 impl Issuer {
-    fn new(told: Authenticator) -> Result<Self, ConfigurationError> {
-        let place = &told.issuer;
-        let issuer = place.url.clone();
-        if place.audiences.is_empty() || !matches!(place.audience_match_policy.as_str(), "" | "MatchAny") {
+    fn new(config: Authenticator) -> Result<Self, ConfigurationError> {
+        let issuer_config = &config.issuer;
+        let issuer = issuer_config.url.clone();
+        if issuer_config.audiences.is_empty()
+            || !matches!(issuer_config.audience_match_policy.as_str(), "" | "MatchAny")
+        {
             return Err(ConfigurationError::Audiences { issuer });
         }
-        if told.claim_mappings.username.is_empty() {
+        if config.claim_mappings.username.is_empty() {
             return Err(ConfigurationError::Username { issuer });
         }
-        let url = match place.discovery_url.as_str() {
-            "" => format!("{}{DISCOVERY}", place.url.trim_end_matches('/')),
+        let url = match issuer_config.discovery_url.as_str() {
+            "" => format!("{}{DISCOVERY}", issuer_config.url.trim_end_matches('/')),
             other => other.to_owned(),
         };
-        let (server, discovery) = Server::at(&url, place.certificate_authority.clone().into_bytes())?;
-        let programs = told.programs()?;
-        Ok(Self { server, discovery, programs, keys: Mutex::default(), told })
+        let (server, discovery) =
+            Server::from_url(&url, issuer_config.certificate_authority.clone().into_bytes())?;
+        let programs = config.programs()?;
+        Ok(Self { server, discovery, programs, keys: Mutex::default(), config })
     }
 
     /// The `iss` of its tokens.
     pub(super) fn url(&self) -> &str {
-        &self.told.issuer.url
+        &self.config.issuer.url
     }
 
     /// The user that a token speaks for.
     ///
     /// # Errors
     /// Why it is refused, for the log.
-    pub(super) async fn user(&self, token: &str, outbound: &Outbound) -> Result<UserInfo, IssuerTokenError> {
+    pub(super) async fn authenticate(
+        &self,
+        token: &str,
+        outbound: &Outbound,
+    ) -> Result<UserInfo, IssuerTokenError> {
         let claims = self.claims(token, outbound).await?;
-        for rule in &self.told.claim_validation_rules {
+        for rule in &self.config.claim_validation_rules {
             let holds = match rule.claim.as_str() {
-                "" => self.run(&rule.expression, "claims", &claims)? == CelValue::Bool(true),
+                "" => self.evaluate(&rule.expression, "claims", &claims)? == CelValue::Bool(true),
                 claim => claims.get(claim).and_then(Value::as_str) == Some(&rule.required_value),
             };
             if !holds {
-                return Err(rule.broken());
+                return Err(rule.violation());
             }
         }
-        let mappings = &self.told.claim_mappings;
+        let mappings = &self.config.claim_mappings;
         if mappings.username.claim == "email" && claims.get("email_verified") == Some(&Value::Bool(false)) {
             return Err(IssuerTokenError::EmailNotVerified);
         }
-        let names = self.mapped(&mappings.username, &claims)?;
+        let names = self.map_claims(&mappings.username, &claims)?;
         let [name] = &names[..] else { return Err(IssuerTokenError::NoUser) };
-        let mut user = UserInfo::new(name.clone(), self.mapped(&mappings.groups, &claims)?);
-        user.uid = self.mapped(&mappings.uid, &claims)?.pop().unwrap_or_default();
+        let mut user = UserInfo::new(name.clone(), self.map_claims(&mappings.groups, &claims)?);
+        user.uid = self.map_claims(&mappings.uid, &claims)?.pop().unwrap_or_default();
         for extra in &mappings.extra {
-            let values =
-                texts(&self.run(&extra.value_expression, "claims", &claims)?.json().unwrap_or_default());
+            let values = strings(
+                &self.evaluate(&extra.value_expression, "claims", &claims)?.json().unwrap_or_default(),
+            );
             if !values.is_empty() {
                 user.extra.insert(extra.key.clone(), values);
             }
         }
-        let shown =
+        let user_value =
             json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-        for rule in &self.told.user_validation_rules {
-            if self.run(&rule.expression, "user", &shown)? != CelValue::Bool(true) {
-                return Err(rule.broken());
+        for rule in &self.config.user_validation_rules {
+            if self.evaluate(&rule.expression, "user", &user_value)? != CelValue::Bool(true) {
+                return Err(rule.violation());
             }
         }
         Ok(user)
@@ -285,42 +293,42 @@ impl Issuer {
         let now_s = Timestamp::now().as_second();
         let mut keys = self.keys.lock().await;
         loop {
-            if let Some(known) = &keys.known {
-                let claims = known.verify(token, self.url(), &self.told.issuer.audiences, now_s);
+            if let Some(known) = &keys.jwks {
+                let claims = known.verify(token, self.url(), &self.config.issuer.audiences, now_s);
                 if let Some(claims) = claims? {
                     return Ok(claims);
                 }
             }
-            if keys.asked.is_some_and(|asked| asked.elapsed() < REFETCH_PAUSE) {
+            if keys.fetched_at.is_some_and(|fetched_at| fetched_at.elapsed() < REFETCH_INTERVAL) {
                 return Err(IssuerTokenError::UnknownKey { issuer: self.url().to_owned() });
             }
-            keys.asked = Some(Instant::now());
-            keys.known = Some(self.fetch(outbound).await?);
+            keys.fetched_at = Some(Instant::now());
+            keys.jwks = Some(self.fetch_keys(outbound).await?);
         }
     }
 
-    async fn fetch(&self, outbound: &Outbound) -> Result<ForeignKeys, IssuerTokenError> {
-        let about = outbound.get(&self.server, &self.discovery, LIMIT).await?;
-        let told = |key: &str| about.get(key).and_then(Value::as_str).unwrap_or_default();
-        if told("issuer") != self.url() {
-            let (told, url) = (told("issuer").to_owned(), self.url().to_owned());
-            return Err(IssuerTokenError::OtherIssuer { told, url });
+    async fn fetch_keys(&self, outbound: &Outbound) -> Result<ForeignKeys, IssuerTokenError> {
+        let discovery = outbound.get(&self.server, &self.discovery, FETCH_TIMEOUT).await?;
+        let config = |key: &str| discovery.get(key).and_then(Value::as_str).unwrap_or_default();
+        if config("issuer") != self.url() {
+            let (config, url) = (config("issuer").to_owned(), self.url().to_owned());
+            return Err(IssuerTokenError::IssuerMismatch { reported: config, url });
         }
-        let (server, path) = Server::at(told("jwks_uri"), self.server.ca_pem.clone())?;
-        Ok(ForeignKeys::parse(&outbound.get(&server, &path, LIMIT).await?)?)
+        let (server, path) = Server::from_url(config("jwks_uri"), self.server.ca_pem.clone())?;
+        Ok(ForeignKeys::parse(&outbound.get(&server, &path, FETCH_TIMEOUT).await?)?)
     }
 
     /// The values of a claim or expression, with their prefix.
-    fn mapped(&self, mapping: &Mapping, claims: &Value) -> Result<Vec<String>, IssuerTokenError> {
+    fn map_claims(&self, mapping: &Mapping, claims: &Value) -> Result<Vec<String>, IssuerTokenError> {
         if !mapping.expression.is_empty() {
-            let value = self.run(&mapping.expression, "claims", claims)?;
-            return Ok(texts(&value.json().unwrap_or_default()));
+            let value = self.evaluate(&mapping.expression, "claims", claims)?;
+            return Ok(strings(&value.json().unwrap_or_default()));
         }
-        let values = texts(claims.get(&mapping.claim).unwrap_or(&Value::Null));
+        let values = strings(claims.get(&mapping.claim).unwrap_or(&Value::Null));
         Ok(values.into_iter().map(|value| format!("{}{value}", mapping.prefix)).collect())
     }
 
-    fn run(&self, source: &str, variable: &str, value: &Value) -> Result<CelValue, IssuerTokenError> {
+    fn evaluate(&self, source: &str, variable: &str, value: &Value) -> Result<CelValue, IssuerTokenError> {
         let failed = |why| IssuerTokenError::Expression { why };
         let program = self.programs.iter().find(|(known, _)| known == source);
         let (_, program) = program.ok_or_else(|| failed("the expression was not compiled".to_owned()))?;
@@ -361,7 +369,7 @@ impl Mapping {
 
 impl Rule {
     /// The refusal of a token that it does not hold for.
-    fn broken(&self) -> IssuerTokenError {
+    fn violation(&self) -> IssuerTokenError {
         let message = match (self.message.as_str(), self.claim.as_str()) {
             ("", "") => format!("failed expression: {}", self.expression),
             ("", claim) => format!("claim {claim:?} is not as required"),
@@ -372,7 +380,7 @@ impl Rule {
 }
 
 /// One text or a list of them, without empty ones.
-fn texts(value: &Value) -> Vec<String> {
+fn strings(value: &Value) -> Vec<String> {
     let all = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     all.iter().filter_map(Value::as_str).filter(|text| !text.is_empty()).map(str::to_owned).collect()
 }
@@ -426,11 +434,11 @@ mod tests {
             Embedded::open(EmbeddedConfig::default()).await.unwrap(),
             registry::Config::default(),
         );
-        let user = issuers[0].user(&token(&url, "coracle"), registry.outbound()).await.unwrap();
+        let user = issuers[0].authenticate(&token(&url, "coracle"), registry.outbound()).await.unwrap();
         assert_eq!((user.name.as_str(), user.uid.as_str()), ("oidc:system:serviceaccount:n:ann", "x"));
         assert!(user.in_group("of-n"));
         assert_eq!(user.extra["example.com/name"], ["ann"]);
-        assert!(issuers[0].user(&token(&url, "other"), registry.outbound()).await.is_err());
+        assert!(issuers[0].authenticate(&token(&url, "other"), registry.outbound()).await.is_err());
     }
 
     #[test]

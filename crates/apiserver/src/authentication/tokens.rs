@@ -33,8 +33,8 @@ pub(crate) enum AccountTokenError {
     /// What it is bound to is gone, or cannot be read.
     #[error(transparent)]
     Lookup(#[from] Status),
-    #[error("{plural} {name:?}: {why}")]
-    Bound { plural: String, name: String, why: &'static str },
+    #[error("{plural} {name:?}: {reason}")]
+    Bound { plural: String, name: String, reason: &'static str },
     #[error(transparent)]
     Legacy(#[from] LegacyTokenError),
 }
@@ -45,23 +45,23 @@ pub(crate) enum LegacyTokenError {
     #[error("Token has been invalidated")]
     Invalidated,
     #[error("Token does not match server's copy")]
-    OtherToken,
+    TokenMismatch,
     #[error("ServiceAccount {namespace}/{name} has been deleted")]
     AccountDeleted { namespace: String, name: String },
     #[error("ServiceAccount UID ({uid}) does not match claim ({claimed})")]
-    OtherAccount { uid: String, claimed: String },
+    UidMismatch { uid: String, claimed: String },
     #[error("the token in secret {namespace}/{name} has been marked invalid")]
     MarkedInvalid { namespace: String, name: String },
 }
 
 /// Believes or refuses tokens.
-pub(crate) struct Tokens {
+pub(crate) struct ServiceAccountTokens {
     signer: Signer,
     verifier: Verifier,
     registry: Registry,
 }
 
-impl Tokens {
+impl ServiceAccountTokens {
     /// Those that `signer` makes and `verifier` believes.
     pub(crate) fn new(signer: Signer, verifier: Verifier, registry: Registry) -> Self {
         Self { signer, verifier, registry }
@@ -76,9 +76,9 @@ impl Tokens {
     ///
     /// # Errors
     /// Why it is refused, for the log.
-    pub(super) async fn user(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
+    pub(super) async fn authenticate(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
         if claimed_issuer(token).as_deref() == Some(LEGACY_ISSUER) {
-            return self.legacy_user(token).await;
+            return self.authenticate_legacy(token).await;
         }
         let audience = self.signer.issuer().to_owned();
         Ok(user_of(&self.verify(token, &[&audience]).await?))
@@ -94,38 +94,38 @@ impl Tokens {
         let claims = self.verifier.verify(token, audiences, now_s)?;
         let bound = &claims.kubernetes;
         let within = |plural| ResourcePath::core(plural).within(&bound.namespace);
-        self.check(within("serviceaccounts"), &bound.serviceaccount, now_s).await?;
+        self.check_bound_object(within("serviceaccounts"), &bound.serviceaccount, now_s).await?;
         if let Some(pod) = &bound.pod {
-            self.check(within("pods"), pod, now_s).await?;
+            self.check_bound_object(within("pods"), pod, now_s).await?;
         } else if let Some(node) = &bound.node {
             // Beside a pod, the node only says where that is.
-            self.check(ResourcePath::core("nodes"), node, now_s).await?;
+            self.check_bound_object(ResourcePath::core("nodes"), node, now_s).await?;
         }
         if let Some(secret) = &bound.secret {
-            self.check(within("secrets"), secret, now_s).await?;
+            self.check_bound_object(within("secrets"), secret, now_s).await?;
         }
         Ok(claims)
     }
 
     /// The user of a token from a Secret, which must still hold it.
-    async fn legacy_user(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
+    async fn authenticate_legacy(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
         let claims = self.verifier.verify_legacy(token)?;
         let within = |plural| ResourcePath::core(plural).within(&claims.namespace);
         let secret = loopback::get(&self.registry, within("secrets").named(&claims.secret)).await;
         let secret = secret.map_err(|_| LegacyTokenError::Invalidated)?;
         let account = loopback::get(&self.registry, within("serviceaccounts").named(&claims.account)).await?;
-        legacy_valid(token, &claims, &secret, &account)?;
-        self.note_use(secret);
+        validate_legacy(token, &claims, &secret, &account)?;
+        self.record_last_use(secret);
         Ok(service_account(&claims.sub, &claims.namespace, &claims.account_uid))
     }
 
     /// Writes the day of a token's last use on its Secret, so that unused ones can be found.
-    fn note_use(&self, mut secret: Value) {
+    fn record_last_use(&self, mut secret: Value) {
         let now = Timestamp::now();
         let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
         let tomorrow = now.checked_add(SignedDuration::from_hours(24)).unwrap_or(now);
-        let known = meta::labels(&secret).and_then(|labels| labels.get(LAST_USED)?.as_str());
-        if known.is_some_and(|known| known == day(now) || known == day(tomorrow)) {
+        let last_used = meta::labels(&secret).and_then(|labels| labels.get(LAST_USED)?.as_str());
+        if last_used.is_some_and(|last_used| last_used == day(now) || last_used == day(tomorrow)) {
             return;
         }
         if !secret["metadata"]["labels"].is_object() {
@@ -134,29 +134,33 @@ impl Tokens {
         secret["metadata"]["labels"][LAST_USED] = day(now).into();
         let registry = self.registry.clone();
         tokio::spawn(async move {
-            let at =
+            let path =
                 ResourcePath::core("secrets").within(meta::namespace(&secret)).named(meta::name(&secret));
             // Whoever changed it meanwhile leaves the note to the next use.
-            if let Err(status) = loopback::update(&registry, at, &secret).await {
+            if let Err(status) = loopback::update(&registry, path, &secret).await {
                 tracing::debug!(%status, "the use of a token was not noted");
             }
         });
     }
 
-    async fn check(
+    async fn check_bound_object(
         &self,
-        at: ResourcePath<'_>,
+        path: ResourcePath<'_>,
         bound: &BoundObject,
         now_s: i64,
     ) -> Result<(), AccountTokenError> {
-        let object = loopback::get(&self.registry, at.named(&bound.name)).await?;
-        let (plural, name) = (at.plural.to_owned(), bound.name.clone());
-        still_valid(&object, bound, now_s).map_err(|why| AccountTokenError::Bound { plural, name, why })
+        let object = loopback::get(&self.registry, path.named(&bound.name)).await?;
+        let (plural, name) = (path.plural.to_owned(), bound.name.clone());
+        validate_bound(&object, bound, now_s).map_err(|reason| AccountTokenError::Bound {
+            plural,
+            name,
+            reason,
+        })
     }
 }
 
 /// Whether a Secret still holds the token, and its account is still the one that it was made for.
-fn legacy_valid(
+fn validate_legacy(
     token: &str,
     claims: &LegacyClaims,
     secret: &Value,
@@ -168,7 +172,7 @@ fn legacy_valid(
     let held = secret.pointer("/data/token").and_then(Value::as_str).unwrap_or_default();
     // Compared as digests, whose difference tells nothing of the token.
     if Sha256::digest(held) != Sha256::digest(STANDARD.encode(token)) {
-        return Err(LegacyTokenError::OtherToken);
+        return Err(LegacyTokenError::TokenMismatch);
     }
     let namespace = claims.namespace.clone();
     if meta::deletion_timestamp(account).is_some() {
@@ -176,7 +180,7 @@ fn legacy_valid(
     }
     let (uid, claimed) = (meta::uid(account), &claims.account_uid);
     if uid != claimed {
-        return Err(LegacyTokenError::OtherAccount { uid: uid.to_owned(), claimed: claimed.clone() });
+        return Err(LegacyTokenError::UidMismatch { uid: uid.to_owned(), claimed: claimed.clone() });
     }
     let label = |key: &str| meta::labels(secret)?.get(key)?.as_str();
     if label(INVALID_SINCE).is_some_and(|since| !since.is_empty()) {
@@ -185,7 +189,7 @@ fn legacy_valid(
     Ok(())
 }
 
-fn still_valid(object: &Value, bound: &BoundObject, now_s: i64) -> Result<(), &'static str> {
+fn validate_bound(object: &Value, bound: &BoundObject, now_s: i64) -> Result<(), &'static str> {
     if meta::uid(object) != bound.uid {
         return Err("a newer object has the name");
     }
@@ -242,10 +246,10 @@ mod tests {
         let gone =
             json!({"metadata": {"name": "p", "uid": "u", "deletionTimestamp": "2024-01-01T00:00:00Z"}});
         let deleted_s = coracle_api::time::parse("2024-01-01T00:00:00Z").unwrap().as_second();
-        assert!(still_valid(&live, &bound("u"), 0).is_ok());
-        assert!(still_valid(&live, &bound("other"), 0).is_err());
-        assert!(still_valid(&gone, &bound("u"), deleted_s + DELETED_LEEWAY_S).is_ok());
-        assert!(still_valid(&gone, &bound("u"), deleted_s + DELETED_LEEWAY_S + 1).is_err());
+        assert!(validate_bound(&live, &bound("u"), 0).is_ok());
+        assert!(validate_bound(&live, &bound("other"), 0).is_err());
+        assert!(validate_bound(&gone, &bound("u"), deleted_s + DELETED_LEEWAY_S).is_ok());
+        assert!(validate_bound(&gone, &bound("u"), deleted_s + DELETED_LEEWAY_S + 1).is_err());
     }
 
     #[test]
@@ -259,8 +263,8 @@ mod tests {
             object
         };
         let deleted = || json!("2024-01-01T00:00:00Z");
-        assert_eq!(legacy_valid("abc", &claims, &secret, &account), Ok(()));
-        for (token, secret, account, why) in [
+        assert_eq!(validate_legacy("abc", &claims, &secret, &account), Ok(()));
+        for (token, secret, account, reason) in [
             ("abd", secret.clone(), account.clone(), "does not match server's copy"),
             ("abc", with(&secret, "deletionTimestamp", deleted()), account.clone(), "invalidated"),
             (
@@ -272,8 +276,8 @@ mod tests {
             ("abc", secret.clone(), with(&account, "deletionTimestamp", deleted()), "has been deleted"),
             ("abc", secret.clone(), with(&account, "uid", json!("later")), "does not match claim"),
         ] {
-            let refused = legacy_valid(token, &claims, &secret, &account).unwrap_err().to_string();
-            assert!(refused.contains(why), "{refused}");
+            let refused = validate_legacy(token, &claims, &secret, &account).unwrap_err().to_string();
+            assert!(refused.contains(reason), "{refused}");
         }
     }
 

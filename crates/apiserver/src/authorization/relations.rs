@@ -22,13 +22,13 @@ impl NodeRelations {
 
     /// Whether a pod on `node` is an object of its namespace or refers to it, also by way of a volume. No
     /// while the pods are not known yet.
-    pub(crate) fn has(&self, node: &str, namespace: &str, plural: &str, name: &str) -> bool {
+    pub(crate) fn is_related(&self, node: &str, namespace: &str, plural: &str, name: &str) -> bool {
         self.is_referred_to(node, namespace, plural, name)
-            || (plural == "secrets" && self.is_for_volume(node, namespace, name))
+            || (plural == "secrets" && self.is_volume_secret(node, namespace, name))
     }
 
     fn is_referred_to(&self, node: &str, namespace: &str, plural: &str, name: &str) -> bool {
-        let Some(pods) = self.0.ready(&key::kind_path("", "pods")) else { return false };
+        let Some(pods) = self.0.get_if_ready(&key::kind_path("", "pods")) else { return false };
         let pods = pods.snapshot(&KeyScope::Namespace(namespace.to_owned()), None).objects;
         let mut own = pods.iter().filter(|pod| pod.attributes.field(INDEXED_FIELD) == Some(node));
         own.any(|pod| {
@@ -37,26 +37,27 @@ impl NodeRelations {
             let may_refer =
                 || plural == "persistentvolumeclaims" || memmem::find(pod.json(), name.as_bytes()).is_some();
             (plural == "serviceaccounts" && pod.attributes.field("spec.serviceAccountName") == Some(name))
-                || may_refer() && managed::read(pod.json()).is_ok_and(|pod| refers(&pod, plural, name))
+                || may_refer()
+                    && managed::parse_stored(pod.json()).is_ok_and(|pod| refers(&pod, plural, name))
         })
     }
 
     /// The Node of this name, as the cache has it.
     pub(crate) fn node(&self, name: &str) -> Option<Arc<Object>> {
-        self.0.ready(&key::kind_path("", "nodes"))?.get(name)
+        self.0.get_if_ready(&key::kind_path("", "nodes"))?.get(name)
     }
 
     /// Whether a pod on `node` names an image that `is_meant` accepts. Mirror pods do not count: nodes write them.
-    pub(crate) fn has_image(&self, node: &str, is_meant: &dyn Fn(&str) -> bool) -> bool {
-        let Some(pods) = self.0.ready(&key::kind_path("", "pods")) else { return false };
+    pub(crate) fn has_image(&self, node: &str, is_match: &dyn Fn(&str) -> bool) -> bool {
+        let Some(pods) = self.0.get_if_ready(&key::kind_path("", "pods")) else { return false };
         let pods = pods.snapshot(&KeyScope::All, None).objects;
         let own = pods.iter().filter(|pod| pod.attributes.field(INDEXED_FIELD) == Some(node));
-        own.filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_meant))
+        own.filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_match))
     }
 
     /// Whether an object that is in no namespace says that it is about `node`.
-    pub(crate) fn is_about(&self, node: &str, group: &str, plural: &str, name: &str) -> bool {
-        let Some(objects) = self.0.ready(&key::kind_path(group, plural)) else { return false };
+    pub(crate) fn is_assigned_to(&self, node: &str, group: &str, plural: &str, name: &str) -> bool {
+        let Some(objects) = self.0.get_if_ready(&key::kind_path(group, plural)) else { return false };
         let objects = objects.snapshot(&KeyScope::Object(name.to_owned()), None).objects;
         let object = objects.first().and_then(|object| object.value());
         object.is_some_and(|object| object.pointer("/spec/nodeName").is_some_and(|own| own == node))
@@ -71,7 +72,7 @@ impl NodeRelations {
     }
 
     /// Whether `node` needs a secret to mount a volume that a pod there claims.
-    fn is_for_volume(&self, node: &str, namespace: &str, secret: &str) -> bool {
+    fn is_volume_secret(&self, node: &str, namespace: &str, secret: &str) -> bool {
         // Hardly any volume has a secret: most need not be parsed.
         let names = |volume: &&Arc<Object>| memmem::find(volume.json(), secret.as_bytes()).is_some();
         let volumes = self.volumes(&KeyScope::All);
@@ -87,7 +88,7 @@ impl NodeRelations {
     }
 
     fn volumes(&self, scope: &KeyScope) -> Vec<Arc<Object>> {
-        let volumes = self.0.ready(&key::kind_path("", "persistentvolumes"));
+        let volumes = self.0.get_if_ready(&key::kind_path("", "persistentvolumes"));
         volumes.map(|volumes| volumes.snapshot(scope, None).objects).unwrap_or_default()
     }
 }

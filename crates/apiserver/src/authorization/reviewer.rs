@@ -10,28 +10,28 @@ use coracle_plan::rbac::{Attributes, Target};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{Opinion, Selection};
-use crate::outbound::{CallError, Outbound, Remote};
+use super::{AccessDecision, RawSelectors};
+use crate::outbound::{CallError, Outbound, ReviewWebhook};
 
 /// How long a yes is believed (kube-apiserver's figure).
-const YES_FOR: Duration = Duration::from_secs(300);
+const ALLOW_TTL: Duration = Duration::from_secs(300);
 /// How long a no is believed.
-const NO_FOR: Duration = Duration::from_secs(30);
+const DENY_TTL: Duration = Duration::from_secs(30);
 /// Most answers that are remembered; beyond it all are forgotten.
-const REMEMBERED_MAX: usize = 10_000;
+const CACHE_ENTRIES_MAX: usize = 10_000;
 /// Longest question whose answer is remembered, in bytes: whoever asks chooses names and selectors.
-const REMEMBERED_BYTES_MAX: usize = 10_000;
+const CACHE_KEY_BYTES_MAX: usize = 10_000;
 
 /// Asks the webhook.
 pub(crate) struct WebhookAuthorizer {
-    remote: Remote,
+    remote: ReviewWebhook,
     outbound: Outbound,
-    remembered: Mutex<HashMap<String, (Opinion, Instant)>>,
+    cache: Mutex<HashMap<String, (AccessDecision, Instant)>>,
 }
 
 impl WebhookAuthorizer {
-    pub(crate) fn new(remote: Remote, outbound: Outbound) -> Self {
-        Self { remote, outbound, remembered: Mutex::default() }
+    pub(crate) fn new(remote: ReviewWebhook, outbound: Outbound) -> Self {
+        Self { remote, outbound, cache: Mutex::default() }
     }
 
     /// Whether the webhook allows it to `who`.
@@ -40,51 +40,51 @@ impl WebhookAuthorizer {
     /// Why it cannot be asked.
     pub(crate) async fn authorize(
         &self,
-        who: &UserInfo,
-        what: &Attributes<'_>,
-        selection: Selection<'_>,
+        user: &UserInfo,
+        attrs: &Attributes<'_>,
+        selection: RawSelectors<'_>,
         version: &str,
-    ) -> Result<Opinion, CallError> {
-        let review = review(who, what, selection, version);
+    ) -> Result<AccessDecision, CallError> {
+        let review = review(user, attrs, selection, version);
         let key = review.to_string();
-        if let Some((opinion, at)) = self.remembered.lock().get(&key)
-            && at.elapsed() < if opinion.is_allowed { YES_FOR } else { NO_FOR }
+        if let Some((decision, at)) = self.cache.lock().get(&key)
+            && at.elapsed() < if decision.is_allowed { ALLOW_TTL } else { DENY_TTL }
         {
-            return Ok(opinion.clone());
+            return Ok(decision.clone());
         }
-        let answer = self.remote.review(&self.outbound, &review).await;
-        let answer =
-            answer.inspect_err(|why| tracing::warn!(%why, "the authorization webhook cannot be asked"))?;
-        let status = answer.get("status").unwrap_or(&Value::Null);
-        let opinion = Opinion {
+        let response = self.remote.review(&self.outbound, &review).await;
+        let response =
+            response.inspect_err(|why| tracing::warn!(%why, "the authorization webhook cannot be asked"))?;
+        let status = response.get("status").unwrap_or(&Value::Null);
+        let decision = AccessDecision {
             is_allowed: status.get("allowed") == Some(&Value::Bool(true)),
             reason: text(status, "reason").to_owned(),
         };
-        if key.len() > REMEMBERED_BYTES_MAX {
-            return Ok(opinion);
+        if key.len() > CACHE_KEY_BYTES_MAX {
+            return Ok(decision);
         }
-        let mut remembered = self.remembered.lock();
-        if remembered.len() >= REMEMBERED_MAX {
-            remembered.clear();
+        let mut cache = self.cache.lock();
+        if cache.len() >= CACHE_ENTRIES_MAX {
+            cache.clear();
         }
-        remembered.insert(key, (opinion.clone(), Instant::now()));
-        Ok(opinion)
+        cache.insert(key, (decision.clone(), Instant::now()));
+        Ok(decision)
     }
 }
 
-fn review(who: &UserInfo, what: &Attributes<'_>, selection: Selection<'_>, version: &str) -> Value {
-    let mut spec = json!({ "user": who.name, "groups": who.groups });
-    if !who.uid.is_empty() {
-        spec["uid"] = json!(who.uid);
+fn review(user: &UserInfo, attrs: &Attributes<'_>, selection: RawSelectors<'_>, version: &str) -> Value {
+    let mut spec = json!({ "user": user.name, "groups": user.groups });
+    if !user.uid.is_empty() {
+        spec["uid"] = json!(user.uid);
     }
-    if !who.extra.is_empty() {
-        spec["extra"] = json!(who.extra);
+    if !user.extra.is_empty() {
+        spec["extra"] = json!(user.extra);
     }
-    match what.target {
-        Target::Path(path) => spec["nonResourceAttributes"] = json!({ "path": path, "verb": what.verb }),
+    match attrs.target {
+        Target::Path(path) => spec["nonResourceAttributes"] = json!({ "path": path, "verb": attrs.verb }),
         Target::Resource { group, plural, subresource, namespace, name } => {
             let parts = [
-                ("verb", Some(what.verb)),
+                ("verb", Some(attrs.verb)),
                 ("group", Some(group)),
                 ("version", Some(version)),
                 ("resource", Some(plural)),
@@ -148,9 +148,9 @@ mod tests {
             namespace: Some("a"),
             name: None,
         };
-        let what = Attributes { user: "ann", groups: &[], verb: "list", target };
+        let attrs = Attributes { user: "ann", groups: &[], verb: "list", target };
         let selected = |fields, labels| {
-            let review = review(&UserInfo::new("ann", ["g"]), &what, Selection { fields, labels }, "v1");
+            let review = review(&UserInfo::new("ann", ["g"]), &attrs, RawSelectors { fields, labels }, "v1");
             let attributes = &review["spec"]["resourceAttributes"];
             ["fieldSelector", "labelSelector"].map(|kind| attributes[kind]["requirements"].clone())
         };

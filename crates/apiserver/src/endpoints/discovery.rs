@@ -35,12 +35,12 @@ const STORAGE_HASH_BYTES: usize = 8;
 
 /// Versions of the aggregated form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Aggregated {
+enum AggregatedVersion {
     V2,
     V2Beta1,
 }
 
-impl Aggregated {
+impl AggregatedVersion {
     const fn api_version(self) -> &'static str {
         match self {
             Self::V2 => "apidiscovery.k8s.io/v2",
@@ -65,7 +65,7 @@ impl Aggregated {
 /// One aggregated document.
 struct Document {
     core: bool,
-    version: Aggregated,
+    version: AggregatedVersion,
     encoding: Encoding,
     bytes: Bytes,
     etag: HeaderValue,
@@ -80,19 +80,19 @@ pub(crate) struct Catalog<'a> {
 
 impl<'a> Catalog<'a> {
     /// What extension servers have, but for what this server serves too.
-    fn foreign(self) -> impl Iterator<Item = &'a Extension> {
+    fn extension_versions(self) -> impl Iterator<Item = &'a Extension> {
         self.extensions.all.iter().filter(move |one| !self.index.serves(&one.group, &one.version))
     }
 
     /// Group and version, once or more often each.
     fn versions(self) -> impl Iterator<Item = (&'a str, &'a str)> {
         let own = self.index.rows().map(|row| (&*row.resource.group, &*row.resource.version));
-        own.chain(self.foreign().map(|one| (one.group.as_str(), one.version.as_str())))
+        own.chain(self.extension_versions().map(|one| (one.group.as_str(), one.version.as_str())))
     }
 
     fn resources(self, group: &str, version: &str) -> impl Iterator<Item = &'a Resource> {
         let own = self.index.rows().map(|row| &row.resource);
-        own.chain(self.foreign().flat_map(|one| &one.resources))
+        own.chain(self.extension_versions().flat_map(|one| &one.resources))
             .filter(move |row| row.group == group && row.version == version)
     }
 
@@ -102,7 +102,7 @@ impl<'a> Catalog<'a> {
 
     /// Whether nobody knows if the resources of a version are still those.
     fn is_stale(self, group: &str, version: &str) -> bool {
-        self.foreign().any(|one| one.group == group && one.version == version && !one.is_available)
+        self.extension_versions().any(|one| one.group == group && one.version == version && !one.is_available)
     }
 
     /// What changes when objects of a resource are stored in another form (kube-apiserver's hash of group,
@@ -138,7 +138,7 @@ impl Discovery {
     ///
     /// # Errors
     /// 404 for a version that its group does not have, 406.
-    pub(crate) fn answer(
+    pub(crate) fn handle(
         &self,
         path: &str,
         parts: &Parts,
@@ -146,7 +146,7 @@ impl Discovery {
         catalog: Catalog<'_>,
     ) -> Result<Response<Body>, Status> {
         let root = matches!(path, "/api" | "/apis");
-        if let Some((version, encoding)) = aggregated(&parts.headers).filter(|_| root) {
+        if let Some((version, encoding)) = negotiate_aggregated(&parts.headers).filter(|_| root) {
             let document = self.document(path == "/api", version, encoding, catalog)?;
             return Ok(send(&document, &parts.headers));
         }
@@ -174,7 +174,7 @@ impl Discovery {
     fn document(
         &self,
         core: bool,
-        version: Aggregated,
+        version: AggregatedVersion,
         encoding: Encoding,
         catalog: Catalog<'_>,
     ) -> Result<Arc<Document>, Status> {
@@ -182,13 +182,14 @@ impl Discovery {
         if documents.generation != catalog.generation() {
             *documents = Documents { generation: catalog.generation(), all: Vec::new() };
         }
-        let asked = |d: &&Arc<Document>| d.core == core && d.version == version && d.encoding == encoding;
-        if let Some(found) = documents.all.iter().find(asked) {
+        let is_requested =
+            |d: &&Arc<Document>| d.core == core && d.version == version && d.encoding == encoding;
+        if let Some(found) = documents.all.iter().find(is_requested) {
             return Ok(found.clone());
         }
         let value = aggregated_value(core, version, catalog);
         let bytes = match encoding {
-            Encoding::Protobuf => protobuf::seal(&value).map_err(Status::internal)?,
+            Encoding::Protobuf => protobuf::encode_object(&value).map_err(Status::internal)?,
             Encoding::Json | Encoding::Yaml => value.to_string().into_bytes(),
         };
         let etag = etag(&bytes);
@@ -232,7 +233,7 @@ pub(crate) fn not_modified(headers: &HeaderMap, etag: &HeaderValue) -> bool {
 
 /// The aggregated version that the client prefers, if it prefers any to the legacy form, and its
 /// encoding.
-fn aggregated(headers: &HeaderMap) -> Option<(Aggregated, Encoding)> {
+fn negotiate_aggregated(headers: &HeaderMap) -> Option<(AggregatedVersion, Encoding)> {
     for clause in accepted(headers) {
         let encoding = match clause.media_type {
             "application/json" | "*/*" => Some(Encoding::Json),
@@ -241,10 +242,10 @@ fn aggregated(headers: &HeaderMap) -> Option<(Aggregated, Encoding)> {
         };
         match (clause.parameter("as"), clause.parameter("g"), clause.parameter("v"), encoding) {
             (Some(AGGREGATED_KIND), Some(AGGREGATED_GROUP), Some("v2"), Some(encoding)) => {
-                return Some((Aggregated::V2, encoding));
+                return Some((AggregatedVersion::V2, encoding));
             }
             (Some(AGGREGATED_KIND), Some(AGGREGATED_GROUP), Some("v2beta1"), Some(encoding)) => {
-                return Some((Aggregated::V2Beta1, encoding));
+                return Some((AggregatedVersion::V2Beta1, encoding));
             }
             (None, _, _, Some(_)) => return None,
             (None, ..) if clause.media_type == "application/yaml" => return None,
@@ -345,7 +346,7 @@ fn group_value(catalog: Catalog<'_>, group: &str, typed: bool) -> Value {
     value
 }
 
-fn rows_of<'a>(catalog: Catalog<'a>, group: &str, version: &str) -> Vec<&'a Resource> {
+fn sorted_resources<'a>(catalog: Catalog<'a>, group: &str, version: &str) -> Vec<&'a Resource> {
     let mut rows: Vec<&Resource> = catalog.resources(group, version).collect();
     rows.sort_by(|a, b| a.plural.cmp(&b.plural));
     rows
@@ -353,7 +354,7 @@ fn rows_of<'a>(catalog: Catalog<'a>, group: &str, version: &str) -> Vec<&'a Reso
 
 fn resource_list(catalog: Catalog<'_>, group: &str, version: &str) -> Value {
     let mut resources = Vec::new();
-    for row in rows_of(catalog, group, version) {
+    for row in sorted_resources(catalog, group, version) {
         let mut value = resource_value(row);
         if let Some(hash) = catalog.storage_hash(row) {
             value["storageVersionHash"] = json!(hash);
@@ -409,7 +410,7 @@ fn set_names(value: &mut Value, row: &Resource) {
     }
 }
 
-fn aggregated_value(core: bool, version: Aggregated, catalog: Catalog<'_>) -> Value {
+fn aggregated_value(core: bool, version: AggregatedVersion, catalog: Catalog<'_>) -> Value {
     let items: Vec<Value> = groups(catalog)
         .into_iter()
         .filter(|(group, _)| group.is_empty() == core)
@@ -417,8 +418,10 @@ fn aggregated_value(core: bool, version: Aggregated, catalog: Catalog<'_>) -> Va
             let versions: Vec<Value> = versions
                 .into_iter()
                 .map(|version| {
-                    let resources: Vec<Value> =
-                        rows_of(catalog, group, version).into_iter().map(aggregated_resource).collect();
+                    let resources: Vec<Value> = sorted_resources(catalog, group, version)
+                        .into_iter()
+                        .map(aggregated_resource)
+                        .collect();
                     let freshness = if catalog.is_stale(group, version) { "Stale" } else { "Current" };
                     json!({ "version": version, "resources": resources, "freshness": freshness })
                 })
@@ -483,7 +486,7 @@ mod tests {
         let info = RequestInfo::parse(&Method::GET, path, None);
         let index = ResourceIndex::builtin();
         let response =
-            match Discovery::default().answer(path, &parts, &info, own(&index, &Extensions::default())) {
+            match Discovery::default().handle(path, &parts, &info, own(&index, &Extensions::default())) {
                 Ok(response) => response,
                 Err(status) => respond::status(&status, crate::request::ObjectFormat::default()),
             };
@@ -547,7 +550,7 @@ mod tests {
         let info = RequestInfo::parse(&Method::GET, path, None);
         let index = ResourceIndex::builtin();
         let response =
-            Discovery::default().answer(path, &parts, &info, own(&index, &Extensions::default())).unwrap();
+            Discovery::default().handle(path, &parts, &info, own(&index, &Extensions::default())).unwrap();
         let media_type = response.headers()[http::header::CONTENT_TYPE].to_str().unwrap().to_owned();
         (media_type, response.into_body().collect().await.unwrap().to_bytes())
     }
@@ -566,7 +569,7 @@ mod tests {
         for (path, accept, kind) in rows {
             let (media_type, bytes) = protobuf_of(path, accept).await;
             assert!(media_type.starts_with(plain), "{path} {media_type}");
-            assert_eq!(protobuf::open(&bytes).unwrap().kind, kind, "{path}");
+            assert_eq!(protobuf::decode_envelope(&bytes).unwrap().kind, kind, "{path}");
         }
     }
 

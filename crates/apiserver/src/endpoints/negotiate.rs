@@ -87,16 +87,16 @@ pub(crate) enum Representations {
 pub(crate) fn resource_format(
     headers: &HeaderMap,
     info: &RequestInfo,
-    forms: Representations,
+    representations: Representations,
 ) -> Result<ObjectFormat, Status> {
     let clauses = accepted(headers);
     let mut format = ObjectFormat::default();
     if !clauses.is_empty() {
-        let found = clauses.iter().find_map(|clause| Some((clause, understood(clause, forms)?)));
+        let found = clauses.iter().find_map(|clause| Some((clause, clause_format(clause, representations)?)));
         let streams = matches!(info.verb, Verb::List | Verb::Watch);
-        let (clause, asked) = found.ok_or_else(|| not_acceptable(&clauses, forms, streams))?;
+        let (clause, requested) = found.ok_or_else(|| not_acceptable(&clauses, representations, streams))?;
         check_shape(clause.parameter("as"), info.verb)?;
-        format = asked;
+        format = requested;
     }
     if info.verb == Verb::Watch && format.encoding == Encoding::Yaml {
         return Err(Status::not_acceptable(&STREAM_MEDIA_TYPES));
@@ -144,7 +144,7 @@ pub(crate) fn json_format(query: &Query) -> ObjectFormat {
 
 /// Whether the answer may be compressed: the client takes gzip, and it is a read.
 pub(crate) fn compression(headers: &HeaderMap, info: &RequestInfo) -> Compress {
-    let takes = headers
+    let accepts_gzip = headers
         .get_all(ACCEPT_ENCODING)
         .iter()
         .filter_map(|value| value.to_str().ok())
@@ -154,7 +154,7 @@ pub(crate) fn compression(headers: &HeaderMap, info: &RequestInfo) -> Compress {
             coding.trim().eq_ignore_ascii_case("gzip").then_some(rest)
         })
         .any(|rest| !matches!(rest.trim(), "q=0" | "q=0.0"));
-    if takes && matches!(info.verb, Verb::Get | Verb::List) { Compress::Gzip } else { Compress::No }
+    if accepts_gzip && matches!(info.verb, Verb::Get | Verb::List) { Compress::Gzip } else { Compress::No }
 }
 
 /// The body's media type, lower case and without parameters.
@@ -173,21 +173,21 @@ fn encoding(media_type: &str) -> Option<Encoding> {
     }
 }
 
-fn understood(clause: &Clause<'_>, forms: Representations) -> Option<ObjectFormat> {
+fn clause_format(clause: &Clause<'_>, representations: Representations) -> Option<ObjectFormat> {
     let encoding = encoding(clause.media_type)?;
     if clause.parameter("stream").is_some_and(|stream| stream != "watch") {
         return None;
     }
     let shape = match ["as", "g", "v"].map(|name| clause.parameter(name)) {
         [None, None, None] => Shape::Object,
-        [kind, ..] => transformed(kind?, clause)?,
+        [kind, ..] => transform_shape(kind?, clause)?,
     };
-    let written = match (encoding, shape) {
-        (Encoding::Protobuf, Shape::Object) => forms == Representations::All,
+    let is_supported = match (encoding, shape) {
+        (Encoding::Protobuf, Shape::Object) => representations == Representations::All,
         (Encoding::Protobuf, Shape::Table { .. }) => false,
         _ => true,
     };
-    if !written {
+    if !is_supported {
         return None;
     }
     Some(ObjectFormat { encoding, shape, pretty: clause.parameter("pretty") == Some("1") })
@@ -195,7 +195,7 @@ fn understood(clause: &Clause<'_>, forms: Representations) -> Option<ObjectForma
 
 /// Refuses the metadata of a list where there is one object, and the other way round.
 fn check_shape(kind: Option<&str>, verb: Verb) -> Result<(), Status> {
-    let why = match (kind, verb) {
+    let message = match (kind, verb) {
         (Some("PartialObjectMetadata"), Verb::List) => {
             "you requested PartialObjectMetadata, but the requested object is a list"
         }
@@ -204,10 +204,10 @@ fn check_shape(kind: Option<&str>, verb: Verb) -> Result<(), Status> {
         }
         _ => return Ok(()),
     };
-    Err(Status::failure(406, "NotAcceptable", why))
+    Err(Status::failure(406, "NotAcceptable", message))
 }
 
-fn transformed(kind: &str, clause: &Clause<'_>) -> Option<Shape> {
+fn transform_shape(kind: &str, clause: &Clause<'_>) -> Option<Shape> {
     if clause.parameter("g") != Some("meta.k8s.io") {
         return None;
     }
@@ -238,8 +238,10 @@ fn include_object(query: &Query) -> Result<Include, Status> {
 
 /// Types that no route of built-in kinds has are refused before those whose parameters ask too much, and in
 /// other words.
-fn not_acceptable(clauses: &[Clause<'_>], forms: Representations, streams: bool) -> Status {
-    if forms == Representations::Text || clauses.iter().any(|clause| encoding(clause.media_type).is_some()) {
+fn not_acceptable(clauses: &[Clause<'_>], representations: Representations, streams: bool) -> Status {
+    if representations == Representations::Text
+        || clauses.iter().any(|clause| encoding(clause.media_type).is_some())
+    {
         return Status::not_acceptable(&BODY_MEDIA_TYPES);
     }
     let mut offered = BODY_MEDIA_TYPES.to_vec();
@@ -263,10 +265,10 @@ mod tests {
         headers
     }
 
-    fn format_of(accept: &str, uri: &str, forms: Representations) -> Result<ObjectFormat, u16> {
+    fn format_of(accept: &str, uri: &str, representations: Representations) -> Result<ObjectFormat, u16> {
         let (path, query) = uri.split_once('?').map_or((uri, None), |(p, q)| (p, Some(q)));
         let info = RequestInfo::parse(&Method::GET, path, query);
-        resource_format(&headers(accept), &info, forms).map_err(|s| s.code)
+        resource_format(&headers(accept), &info, representations).map_err(|s| s.code)
     }
 
     fn format(accept: &str, uri: &str) -> Result<ObjectFormat, u16> {

@@ -36,31 +36,31 @@ use crate::endpoints::respond;
 use crate::loopback::{self, ResourcePath};
 use crate::registry::Registry;
 use crate::request::RequestInfo;
-use crate::resources::{ResourceIndex, Row};
+use crate::resources::{ResourceIndex, ResourceRow};
 
 /// The forms of `/openapi/v2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum V2 {
+enum V2Encoding {
     Json,
     Protobuf,
 }
 
-impl V2 {
+impl V2Encoding {
     /// The form that a client prefers, if it takes any.
-    fn of(headers: &HeaderMap) -> Option<Self> {
+    fn negotiate(headers: &HeaderMap) -> Option<Self> {
         let clauses = accepted(headers);
         if clauses.is_empty() {
             return Some(Self::Json);
         }
         clauses.iter().find_map(|clause| match clause.media_type {
-            gnostic::ASKED_AS | gnostic::SENT_AS => Some(Self::Protobuf),
+            gnostic::ACCEPT_MEDIA_TYPE | gnostic::RESPONSE_MEDIA_TYPE => Some(Self::Protobuf),
             "application/json" | "application/*" | "*/*" => Some(Self::Json),
             _ => None,
         })
     }
 
     /// The name of the document among the kept ones.
-    const fn name(self) -> &'static str {
+    const fn cache_key(self) -> &'static str {
         match self {
             Self::Json => "v2",
             Self::Protobuf => "v2 protobuf",
@@ -70,11 +70,11 @@ impl V2 {
     const fn media_type(self) -> &'static str {
         match self {
             Self::Json => JSON,
-            Self::Protobuf => gnostic::SENT_AS,
+            Self::Protobuf => gnostic::RESPONSE_MEDIA_TYPE,
         }
     }
 
-    fn make(self, custom: &[document::Source]) -> Vec<u8> {
+    fn build(self, custom: &[document::Source]) -> Vec<u8> {
         let document = document::v2(custom);
         match self {
             Self::Json => document.to_string().into_bytes(),
@@ -105,7 +105,7 @@ impl OpenApi {
     ///
     /// # Errors
     /// 406 when no form on offer is accepted, 500 when a document cannot be made.
-    pub(crate) async fn answer(
+    pub(crate) async fn handle(
         &self,
         path: &str,
         parts: &Parts,
@@ -115,19 +115,20 @@ impl OpenApi {
     ) -> Result<Response<Body>, Status> {
         let index = registry.resources();
         if path == "/openapi/v2" {
-            let form = V2::of(&parts.headers);
-            let form = form.ok_or_else(|| Status::not_acceptable(&[JSON, gnostic::ASKED_AS]))?;
+            let encoding = V2Encoding::negotiate(&parts.headers);
+            let encoding =
+                encoding.ok_or_else(|| Status::not_acceptable(&[JSON, gnostic::ACCEPT_MEDIA_TYPE]))?;
             let hash = hash_of_rows(index.rows().filter(|row| row.is_custom()));
-            if let Some(known) = self.known(form.name(), &hash) {
-                return Ok(send(&known, &parts.headers, false));
+            if let Some(hit) = self.cached(encoding.cache_key(), &hash) {
+                return Ok(send(&hit, &parts.headers, false));
             }
             let mut custom = Vec::new();
             for (group, version) in &custom_versions(&index) {
                 custom.push(source(registry, &index, group, version).await);
             }
-            let make = move || form.make(&custom);
-            let kept = self.document(form.name(), hash, form.media_type(), make).await?;
-            return Ok(send(&kept, &parts.headers, false));
+            let build = move || encoding.build(&custom);
+            let cached = self.get_or_build(encoding.cache_key(), hash, encoding.media_type(), build).await?;
+            return Ok(send(&cached, &parts.headers, false));
         }
         if !accepts_json(&parts.headers) {
             return Err(Status::not_acceptable(&[JSON]));
@@ -152,38 +153,38 @@ impl OpenApi {
             return Ok(moved(&url(group, version, &hash)));
         }
         let source = source(registry, &index, group, version).await;
-        let make = move || document::v3(&source).to_string().into_bytes();
-        let kept = self.document(&api_version(group, version), hash, JSON, make).await?;
-        Ok(send(&kept, &parts.headers, hash_given.is_some()))
+        let build = move || document::v3(&source).to_string().into_bytes();
+        let cached = self.get_or_build(&api_version(group, version), hash, JSON, build).await?;
+        Ok(send(&cached, &parts.headers, hash_given.is_some()))
     }
 
     /// The kept document `name`, if it is made of what `hash` stands for.
-    fn known(&self, name: &str, hash: &str) -> Option<Arc<CachedDocument>> {
-        self.documents.lock().get(name).filter(|kept| kept.hash == hash).cloned()
+    fn cached(&self, name: &str, hash: &str) -> Option<Arc<CachedDocument>> {
+        self.documents.lock().get(name).filter(|cached| cached.hash == hash).cloned()
     }
 
     /// The kept document `name`, made anew when it is missing or made of something else.
-    async fn document(
+    async fn get_or_build(
         &self,
         name: &str,
         hash: String,
         media_type: &'static str,
-        make: impl FnOnce() -> Vec<u8> + Send + 'static,
+        build: impl FnOnce() -> Vec<u8> + Send + 'static,
     ) -> Result<Arc<CachedDocument>, Status> {
-        if let Some(known) = self.known(name, &hash) {
-            return Ok(known);
+        if let Some(hit) = self.cached(name, &hash) {
+            return Ok(hit);
         }
-        let making = tokio::task::spawn_blocking(move || {
-            let document = make();
+        let task = tokio::task::spawn_blocking(move || {
+            let document = build();
             let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
             encoder.write_all(&document).map_err(Status::internal)?;
             let gzipped = Bytes::from(encoder.finish().map_err(Status::internal)?);
             Ok::<_, Status>((gzipped, etag(&document)))
         });
-        let (gzipped, etag) = making.await.map_err(Status::internal)??;
-        let kept = Arc::new(CachedDocument { hash, etag, media_type, gzipped });
-        self.documents.lock().insert(name.to_owned(), kept.clone());
-        Ok(kept)
+        let (gzipped, etag) = task.await.map_err(Status::internal)??;
+        let cached = Arc::new(CachedDocument { hash, etag, media_type, gzipped });
+        self.documents.lock().insert(name.to_owned(), cached.clone());
+        Ok(cached)
     }
 }
 
@@ -211,7 +212,7 @@ async fn source(registry: &Registry, index: &ResourceIndex, group: &str, version
             Err(status) => tracing::debug!(name, %status, "a definition went away while it was described"),
         }
     }
-    document::Source { rows: rows.iter().map(|row| row.resource.clone()).collect(), custom }
+    document::Source { resources: rows.iter().map(|row| row.resource.clone()).collect(), custom }
 }
 
 /// `/openapi/v3/api/<v>` and `/openapi/v3/apis/<g>/<v>`.
@@ -249,13 +250,13 @@ fn index_value(catalog: Catalog<'_>) -> Value {
 
 /// A hash of what the document of a group version is made of.
 fn hash_of(index: &ResourceIndex, group: &str, version: &str) -> String {
-    let is_in = |row: &&Arc<Row>| row.resource.group == group && row.resource.version == version;
+    let is_in = |row: &&Arc<ResourceRow>| row.resource.group == group && row.resource.version == version;
     hash_of_rows(index.rows().filter(is_in))
 }
 
 /// A hash of what is said of rows. Built-in definitions change only with the program; custom ones are hashed
 /// as they are.
-fn hash_of_rows<'a>(rows: impl Iterator<Item = &'a Arc<Row>>) -> String {
+fn hash_of_rows<'a>(rows: impl Iterator<Item = &'a Arc<ResourceRow>>) -> String {
     let mut hash = Sha256::new();
     hash.update(VERSION);
     hash.update(env!("CARGO_PKG_VERSION"));
@@ -284,34 +285,34 @@ fn moved(location: &str) -> Response<Body> {
 }
 
 /// Sends a document; `named` says that the client asked for exactly this one by its hash.
-fn send(kept: &CachedDocument, headers: &HeaderMap, named: bool) -> Response<Body> {
-    let mut response = if not_modified(headers, &kept.etag) {
+fn send(cached: &CachedDocument, headers: &HeaderMap, is_immutable: bool) -> Response<Body> {
+    let mut response = if not_modified(headers, &cached.etag) {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response
-    } else if takes_gzip(headers) {
-        let mut response = respond::with_body(StatusCode::OK, kept.media_type, kept.gzipped.clone());
+    } else if accepts_gzip(headers) {
+        let mut response = respond::with_body(StatusCode::OK, cached.media_type, cached.gzipped.clone());
         response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         response
     } else {
         let mut plain = Vec::new();
-        match GzDecoder::new(&kept.gzipped[..]).read_to_end(&mut plain) {
-            Ok(_) => respond::with_body(StatusCode::OK, kept.media_type, Bytes::from(plain)),
+        match GzDecoder::new(&cached.gzipped[..]).read_to_end(&mut plain) {
+            Ok(_) => respond::with_body(StatusCode::OK, cached.media_type, Bytes::from(plain)),
             Err(error) => {
                 return respond::status(&Status::internal(error), crate::request::ObjectFormat::default());
             }
         }
     };
     let out = response.headers_mut();
-    out.insert(ETAG, kept.etag.clone());
+    out.insert(ETAG, cached.etag.clone());
     out.insert(VARY, HeaderValue::from_static("Accept-Encoding, Accept"));
-    if named {
+    if is_immutable {
         out.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
     }
     response
 }
 
-fn takes_gzip(headers: &HeaderMap) -> bool {
+fn accepts_gzip(headers: &HeaderMap) -> bool {
     headers.get_all(ACCEPT_ENCODING).iter().filter_map(|v| v.to_str().ok()).any(|v| v.contains("gzip"))
 }
 
@@ -329,17 +330,20 @@ mod tests {
 
     #[test]
     fn version_2_comes_in_the_form_that_is_asked_for() {
-        let form = |accept: &'static str| {
+        let encoding = |accept: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(http::header::ACCEPT, HeaderValue::from_static(accept));
-            V2::of(&headers)
+            V2Encoding::negotiate(&headers)
         };
-        assert_eq!(V2::of(&HeaderMap::new()), Some(V2::Json));
-        assert_eq!(form("application/json"), Some(V2::Json));
-        assert_eq!(form("application/com.github.proto-openapi.spec.v2@v1.0+protobuf"), Some(V2::Protobuf));
-        assert_eq!(form("text/html,*/*;q=0.1"), Some(V2::Json));
-        assert_eq!(form("application/yaml"), None);
-        assert!(V2::Protobuf.make(&[]).len() > 100_000);
+        assert_eq!(V2Encoding::negotiate(&HeaderMap::new()), Some(V2Encoding::Json));
+        assert_eq!(encoding("application/json"), Some(V2Encoding::Json));
+        assert_eq!(
+            encoding("application/com.github.proto-openapi.spec.v2@v1.0+protobuf"),
+            Some(V2Encoding::Protobuf)
+        );
+        assert_eq!(encoding("text/html,*/*;q=0.1"), Some(V2Encoding::Json));
+        assert_eq!(encoding("application/yaml"), None);
+        assert!(V2Encoding::Protobuf.build(&[]).len() > 100_000);
     }
 
     #[test]

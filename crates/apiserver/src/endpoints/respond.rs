@@ -69,7 +69,7 @@ pub(crate) fn object(code: StatusCode, value: &impl Serialize, format: ObjectFor
         }),
         Encoding::Protobuf => serde_json::to_value(value)
             .map_err(|e| e.to_string())
-            .and_then(|value| protobuf::seal(&value).map_err(|e| e.to_string())),
+            .and_then(|value| protobuf::encode_object(&value).map_err(|e| e.to_string())),
     };
     match bytes {
         Ok(bytes) => with_body(code, format.encoding.media_type(), Bytes::from(bytes)),
@@ -98,7 +98,7 @@ pub(crate) fn reply(reply: Reply, format: ObjectFormat, compress: Compress) -> R
             let code = StatusCode::from_u16(code).unwrap_or(StatusCode::OK);
             let indented = encoding == Encoding::Json && format.pretty;
             let mut response = if encoding == format.encoding && !indented {
-                pieces(code, encoding, body.len(), body.into_vec(), compress)
+                from_chunks(code, encoding, body.len(), body.into_vec(), compress)
             } else {
                 match serde_json::from_slice::<Value>(&body.into_bytes()) {
                     Ok(value) => object(code, &value, format),
@@ -118,16 +118,16 @@ pub(crate) fn reply(reply: Reply, format: ObjectFormat, compress: Compress) -> R
     }
 }
 
-fn pieces(
+fn from_chunks(
     code: StatusCode,
     encoding: Encoding,
     length: usize,
-    mut pieces: Vec<Bytes>,
+    mut chunks: Vec<Bytes>,
     compress: Compress,
 ) -> Response<Body> {
     let media_type = encoding.media_type();
     if compress == Compress::Gzip && length >= GZIP_BYTES_MIN {
-        let mut response = Response::new(gzip(pieces));
+        let mut response = Response::new(gzip(chunks));
         *response.status_mut() = code;
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
@@ -135,11 +135,11 @@ fn pieces(
         headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
         return response;
     }
-    if pieces.len() <= 1 {
-        return with_body(code, media_type, pieces.pop().unwrap_or_default());
+    if chunks.len() <= 1 {
+        return with_body(code, media_type, chunks.pop().unwrap_or_default());
     }
     let mut response =
-        Response::new(Body::from_stream(stream::iter(pieces.into_iter().map(Ok::<_, Infallible>))));
+        Response::new(Body::from_stream(stream::iter(chunks.into_iter().map(Ok::<_, Infallible>))));
     *response.status_mut() = code;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
@@ -149,19 +149,19 @@ fn pieces(
 
 /// Compresses piece by piece as the connection takes them, so that a large list neither
 /// needs a second copy in memory nor holds a worker thread for long.
-fn gzip(pieces: Vec<Bytes>) -> Body {
+fn gzip(chunks: Vec<Bytes>) -> Body {
     let encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    let frames = stream::unfold((pieces.into_iter(), Some(encoder)), |(mut pieces, encoder)| async move {
+    let frames = stream::unfold((chunks.into_iter(), Some(encoder)), |(mut chunks, encoder)| async move {
         let mut encoder = encoder?;
-        let Some(piece) = pieces.next() else {
-            return Some((encoder.finish().map(Bytes::from), (pieces, None)));
+        let Some(chunk) = chunks.next() else {
+            return Some((encoder.finish().map(Bytes::from), (chunks, None)));
         };
-        match encoder.write_all(&piece) {
+        match encoder.write_all(&chunk) {
             Ok(()) => {
                 let out = Bytes::from(std::mem::take(encoder.get_mut()));
-                Some((Ok::<_, io::Error>(out), (pieces, Some(encoder))))
+                Some((Ok::<_, io::Error>(out), (chunks, Some(encoder))))
             }
-            Err(error) => Some((Err(error), (pieces, None))),
+            Err(error) => Some((Err(error), (chunks, None))),
         }
     });
     Body::from_stream(frames)
@@ -234,7 +234,7 @@ mod tests {
         let made = reply(Reply::object(200, map.clone()), format, Compress::No);
         assert_eq!(made.headers()[CONTENT_TYPE], "application/vnd.kubernetes.protobuf");
         let bytes = made.into_body().collect().await.unwrap().to_bytes();
-        assert_eq!(bytes, protobuf::seal(&serde_json::from_slice(&map).unwrap()).unwrap());
+        assert_eq!(bytes, protobuf::encode_object(&serde_json::from_slice(&map).unwrap()).unwrap());
         let there = Reply::document(200, Encoding::Protobuf, ChunkedDocument::from(bytes.clone()));
         let sent = reply(there, format, Compress::No).into_body().collect().await.unwrap().to_bytes();
         assert_eq!(sent, bytes);

@@ -18,7 +18,7 @@ use coracle_api::resource::Resource;
 use coracle_api::schema;
 use coracle_api::status::Status;
 use coracle_machinery::decode::{self, Decoded};
-use coracle_machinery::managed::{self, Reset, Writer};
+use coracle_machinery::managed::{self, ResetFields, Writer};
 use coracle_machinery::{defaults, kinds};
 use http::{Response, StatusCode};
 use jiff::Timestamp;
@@ -35,7 +35,7 @@ pub(crate) use log::container as container_of;
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
 /// Reviews whose answers hold nothing of what was stated.
-const ANSWERS_ALONE: [&str; 2] = ["SelfSubjectReview", "SelfSubjectRulesReview"];
+const NON_ECHOING_KINDS: [&str; 2] = ["SelfSubjectReview", "SelfSubjectRulesReview"];
 
 /// What is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl VirtualResources {
     ///
     /// # Errors
     /// 405 for a verb that it does not know, and those of the single resources.
-    pub(crate) async fn answer(
+    pub(crate) async fn handle(
         &self,
         resource: VirtualResource,
         call: &Call,
@@ -99,47 +99,47 @@ impl VirtualResources {
         let mut sent = Decoded { value: Value::Null, warnings: Vec::new() };
         let mut value = match resource {
             VirtualResource::PodLog => return log::stream(&self.registry, &call.info).await,
-            VirtualResource::SelfSubjectAccessReview => access_review::of_self(
+            VirtualResource::SelfSubjectAccessReview => access_review::review_self(
                 &self.authorizer,
                 &call.user,
-                self.stated(call, AUTHORIZATION, "SelfSubjectAccessReview", &mut sent).await?,
+                self.decode_and_admit(call, AUTHORIZATION, "SelfSubjectAccessReview", &mut sent).await?,
             )?,
-            VirtualResource::SubjectAccessReview => access_review::of_subject(
+            VirtualResource::SubjectAccessReview => access_review::review_subject(
                 &self.authorizer,
-                self.stated(call, AUTHORIZATION, "SubjectAccessReview", &mut sent).await?,
+                self.decode_and_admit(call, AUTHORIZATION, "SubjectAccessReview", &mut sent).await?,
             )?,
             VirtualResource::LocalSubjectAccessReview => {
                 let kind = "LocalSubjectAccessReview";
-                let review = self.stated(call, AUTHORIZATION, kind, &mut sent).await?;
-                access_review::of_local(
+                let review = self.decode_and_admit(call, AUTHORIZATION, kind, &mut sent).await?;
+                access_review::review_local(
                     &self.authorizer,
                     call.info.namespace.as_deref().unwrap_or_default(),
                     review,
                 )?
             }
-            VirtualResource::SelfSubjectRulesReview => rules_review::answer(
+            VirtualResource::SelfSubjectRulesReview => rules_review::create(
                 &self.authorizer,
                 &call.user,
-                &self.stated(call, AUTHORIZATION, "SelfSubjectRulesReview", &mut sent).await?,
+                &self.decode_and_admit(call, AUTHORIZATION, "SelfSubjectRulesReview", &mut sent).await?,
             )?,
             VirtualResource::SelfSubjectReview => {
-                self.stated(call, AUTHENTICATION, "SelfSubjectReview", &mut sent).await?;
-                self_review::answer(&call.user)
+                self.decode_and_admit(call, AUTHENTICATION, "SelfSubjectReview", &mut sent).await?;
+                self_review::create(&call.user)
             }
             VirtualResource::TokenReview => {
-                let review = self.stated(call, AUTHENTICATION, "TokenReview", &mut sent).await?;
-                token_review::answer(&self.authenticator, review).await?
+                let review = self.decode_and_admit(call, AUTHENTICATION, "TokenReview", &mut sent).await?;
+                token_review::create(&self.authenticator, review).await?
             }
             VirtualResource::TokenRequest => {
-                let request = self.stated(call, AUTHENTICATION, "TokenRequest", &mut sent).await?;
-                token_request::answer(self.authenticator.tokens().signer(), &self.registry, call, &request)
+                let request = self.decode_and_admit(call, AUTHENTICATION, "TokenRequest", &mut sent).await?;
+                token_request::create(self.authenticator.tokens().signer(), &self.registry, call, &request)
                     .await?
             }
         };
         if value["status"]["allowed"] == false {
-            access_review::second_opinion(&self.authorizer, &call.user, &mut value).await;
+            access_review::consult_webhook(&self.authorizer, &call.user, &mut value).await;
         }
-        own_request(call, sent.value, &mut value);
+        set_managed_fields(call, sent.value, &mut value);
         let mut response = respond::object(StatusCode::CREATED, &value, call.format);
         respond::warn(&mut response, &sent.warnings);
         Ok(response)
@@ -150,44 +150,45 @@ impl VirtualResources {
     ///
     /// # Errors
     /// As of [`body`], 400 for an object of another kind, and admission's refusal.
-    async fn stated(
+    async fn decode_and_admit(
         &self,
         call: &Call,
         group: &'static str,
         kind: &'static str,
         sent: &mut Decoded,
     ) -> Result<Value, Status> {
-        *sent = body(call, group, kind)?;
-        let mut stated = sent.value.clone();
-        decode::check_type(&mut stated, &Gvk::new(group, "v1", kind))?;
-        sent.warnings.append(&mut self.registry.admit_posted(call, &mut stated).await?);
-        Ok(stated)
+        *sent = decode_body(call, group, kind)?;
+        let mut object = sent.value.clone();
+        decode::check_type(&mut object, &Gvk::new(group, "v1", kind))?;
+        sent.warnings.append(&mut self.registry.admit_posted(call, &mut object).await?);
+        Ok(object)
     }
 }
 
 /// Writes into the answer to a review who stated which of its fields, as for every object that is
 /// created, although nothing is stored; not where the answer holds nothing that was stated.
-fn own_request(call: &Call, mut stated: Value, answer: &mut Value) {
-    let (api_version, kind) = (meta::api_version(answer), meta::kind(answer));
+fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
+    let (api_version, kind) = (meta::api_version(response), meta::kind(response));
     let Some((group, version)) = api_version.split_once('/') else { return };
-    if ANSWERS_ALONE.contains(&kind) {
+    if NON_ECHOING_KINDS.contains(&kind) {
         return;
     }
     let Some(schema) = schema::builtin(&Resource::definition(group, version, kind)) else { return };
-    defaults::apply(&mut stated, schema);
-    kinds::rules(group, kind).default(&mut stated);
+    defaults::apply(&mut object, schema);
+    kinds::rules(group, kind).default(&mut object);
     let writer = Writer {
         manager: &call.field_manager,
         api_version,
         subresource: call.info.subresource.as_deref().unwrap_or_default(),
-        reset: Reset::of(group, &call.info.plural, "", true),
+        reset: ResetFields::for_resource(group, &call.info.plural, "", true),
         now: Timestamp::now(),
     };
-    managed::update(None, &mut stated, schema, &writer);
-    managed::parse_fields_v1(&mut stated);
-    let managers = meta::metadata_mut(&mut stated).and_then(|metadata| metadata.remove("managedFields"));
-    if let Some(managers) = managers {
-        meta::set(answer, "managedFields", managers);
+    managed::update(None, &mut object, schema, &writer);
+    managed::parse_fields_v1(&mut object);
+    let managed_fields =
+        meta::metadata_mut(&mut object).and_then(|metadata| metadata.remove("managedFields"));
+    if let Some(managed_fields) = managed_fields {
+        meta::set(response, "managedFields", managed_fields);
     }
 }
 
@@ -195,7 +196,7 @@ fn own_request(call: &Call, mut stated: Value, answer: &mut Value) {
 ///
 /// # Errors
 /// 415 for a media type that is not read, and the decoder's.
-fn body(call: &Call, group: &'static str, kind: &'static str) -> Result<Decoded, Status> {
+fn decode_body(call: &Call, group: &'static str, kind: &'static str) -> Result<Decoded, Status> {
     let definition = Resource::definition(group, "v1", kind);
     let schema = schema::builtin(&definition)
         .ok_or_else(|| Status::internal(format_args!("there is no schema called {definition}")))?;

@@ -15,7 +15,7 @@ use crate::registry::{Frames, Registry};
 
 /// Drift is told of this often at most, so that servers of different versions that disagree about an
 /// object write it once a second each, not without end.
-const PAUSE: Duration = Duration::from_secs(1);
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Watches of some objects or collections.
 pub(crate) struct DriftWatch {
@@ -36,7 +36,7 @@ impl DriftWatch {
     /// The registry's; arm it again later.
     pub(crate) async fn arm(&mut self, registry: &Registry) -> Result<(), Status> {
         if self.drifts.is_none() {
-            let watches = self.watched.iter().map(|at| loopback::watch_from_now(registry, *at));
+            let watches = self.watched.iter().map(|path| loopback::watch_from_now(registry, *path));
             self.drifts = Some(drifts(try_join_all(watches).await?));
         }
         Ok(())
@@ -50,14 +50,14 @@ impl DriftWatch {
         if drifts.next().await.is_none() {
             self.drifts = None;
         }
-        self.not_before = Instant::now() + PAUSE;
+        self.not_before = Instant::now() + INTERVAL_MIN;
     }
 }
 
 /// An item for each frame; ends with the first watch that does.
 fn drifts(watches: Vec<Frames>) -> BoxStream<'static, ()> {
-    let told = |frames: Frames| frames.map(|_| true).chain(stream::iter([false])).boxed();
-    let all = stream::select_all(watches.into_iter().map(told));
+    let with_end_marker = |frames: Frames| frames.map(|_| true).chain(stream::iter([false])).boxed();
+    let all = stream::select_all(watches.into_iter().map(with_end_marker));
     all.take_while(|is_open| std::future::ready(*is_open)).map(drop).boxed()
 }
 

@@ -16,26 +16,29 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tower::Service;
 
-use super::{ConnectError, Directory, Server, ServerAuth, ServerLocation, kubelet};
+use super::{ConnectError, Server, ServerAuth, ServerLocation, ServiceResolver, kubelet};
 
 /// Opens a connection to a place.
 ///
 /// # Errors
 /// Why there is none, as Go's dialler words it.
-pub(super) async fn open(directory: &Directory, place: &ServerLocation) -> Result<Box<dyn Io>, ConnectError> {
-    match place {
+pub(super) async fn open(
+    resolver: &ServiceResolver,
+    location: &ServerLocation,
+) -> Result<Box<dyn Io>, ConnectError> {
+    match location {
         ServerLocation::Host(host, port) => {
             let host = host.trim_start_matches('[').trim_end_matches(']');
             Ok(Box::new(dial((host, *port), format!("{host}:{port}")).await?))
         }
         ServerLocation::Service(namespace, name, port) => {
-            if let Some(host) = directory.external_name(namespace, name).await? {
+            if let Some(host) = resolver.external_name(namespace, name).await? {
                 let number = port.parse().map_err(|_| ConnectError::Port { port: port.clone() })?;
                 return Ok(Box::new(dial((host.as_str(), number), format!("{host}:{port}")).await?));
             }
-            let endpoint = directory.endpoint(namespace, name, port).await?;
+            let endpoint = resolver.endpoint(namespace, name, port).await?;
             match endpoint.node {
-                Some(node) => pod_connection(directory, &node, endpoint.address, endpoint.port).await,
+                Some(node) => pod_connection(resolver, &node, endpoint.address, endpoint.port).await,
                 None => {
                     let address = SocketAddr::new(endpoint.address, endpoint.port);
                     Ok(Box::new(dial(address, address.to_string()).await?))
@@ -46,9 +49,12 @@ pub(super) async fn open(directory: &Directory, place: &ServerLocation) -> Resul
 }
 
 /// `shown` is the address in messages.
-async fn dial(address: impl tokio::net::ToSocketAddrs, shown: String) -> Result<TcpStream, ConnectError> {
+async fn dial(
+    address: impl tokio::net::ToSocketAddrs,
+    display_address: String,
+) -> Result<TcpStream, ConnectError> {
     let stream = TcpStream::connect(address).await;
-    let stream = stream.map_err(|source| ConnectError::Dial { address: shown, source })?;
+    let stream = stream.map_err(|source| ConnectError::Dial { address: display_address, source })?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -58,12 +64,12 @@ async fn dial(address: impl tokio::net::ToSocketAddrs, shown: String) -> Result<
 /// # Errors
 /// What the kubelet says.
 pub(super) async fn pod_connection(
-    directory: &Directory,
+    resolver: &ServiceResolver,
     node: &serde_json::Value,
     address: IpAddr,
     port: u16,
 ) -> Result<Box<dyn Io>, ConnectError> {
-    let (kubelets, kubelet) = directory.kubelet(node)?;
+    let (kubelets, kubelet) = resolver.kubelet(node)?;
     let stream = kubelet::connect(kubelets, &kubelet, &format!("/connect/{address}/{port}")).await?;
     Ok(Box::new(stream))
 }
@@ -71,31 +77,31 @@ pub(super) async fn pod_connection(
 /// Makes the encrypted connections of one server's client.
 #[derive(Clone)]
 pub(super) struct Connector {
-    directory: Directory,
-    place: ServerLocation,
+    resolver: ServiceResolver,
+    location: ServerLocation,
     name: ServerName<'static>,
     tls: Arc<rustls::ClientConfig>,
 }
 
 impl Connector {
-    pub(super) fn new(directory: Directory, server: &Server) -> Result<Self, ConnectError> {
+    pub(super) fn new(resolver: ServiceResolver, server: &Server) -> Result<Self, ConnectError> {
         let pem = String::from_utf8_lossy(&server.ca_pem);
-        let own = match server.proof.clone() {
+        let identity = match server.auth.clone() {
             ServerAuth::None | ServerAuth::Token(_) | ServerAuth::TokenFile(_) => None,
             ServerAuth::Certificate(cert_pem, key_pem) => {
                 Some(Identity::new(&Credential { cert_pem, key_pem })?)
             }
-            ServerAuth::FrontProxy => directory.front_proxy.clone(),
+            ServerAuth::FrontProxy => resolver.front_proxy.clone(),
         };
         let tls = match (server.skip_verification, pem.is_empty()) {
-            (true, _) => tls::credulous_client(own.as_ref()),
-            (false, true) => tls::public_client(own.as_ref()),
-            (false, false) => tls::client_of_others(own.as_ref(), &pem),
+            (true, _) => tls::insecure_client(identity.as_ref()),
+            (false, true) => tls::public_client(identity.as_ref()),
+            (false, false) => tls::third_party_client(identity.as_ref(), &pem),
         };
         let tls = Arc::new(tls?);
-        let name = server.place.name();
+        let name = server.location.name();
         let name = ServerName::try_from(name.clone()).map_err(|_| ConnectError::ServerName { name })?;
-        Ok(Self { directory, place: server.place.clone(), name, tls })
+        Ok(Self { resolver, location: server.location.clone(), name, tls })
     }
 }
 
@@ -111,7 +117,7 @@ impl Service<Uri> for Connector {
     fn call(&mut self, _: Uri) -> Self::Future {
         let this = self.clone();
         Box::pin(async move {
-            let stream = open(&this.directory, &this.place).await;
+            let stream = open(&this.resolver, &this.location).await;
             // As text: of the client's error the innermost cause is shown, and this one says more than its own.
             let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
             let stream = TlsConnector::from(this.tls).connect(this.name, stream).await?;

@@ -17,7 +17,7 @@ const SLICES: &str = "discovery.k8s.io";
 
 /// What is known of Services, their endpoints and nodes; cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Directory {
+pub(crate) struct ServiceResolver {
     lister: Lister,
     /// How kubelets are spoken to; without it no pod is reached.
     kubelets: Option<kubelet::Kubelets>,
@@ -50,7 +50,7 @@ pub(crate) struct Endpoint {
     pub(crate) node: Option<Value>,
 }
 
-impl Directory {
+impl ServiceResolver {
     /// A view of what `lister` reads.
     pub(crate) fn new(
         lister: Lister,
@@ -76,11 +76,11 @@ impl Directory {
         &self,
         node: &Value,
     ) -> Result<(&kubelet::Kubelets, kubelet::Endpoint), kubelet::Error> {
-        Ok((self.kubelets()?, kubelet::Endpoint::of(node)?))
+        Ok((self.kubelets()?, kubelet::Endpoint::from_node(node)?))
     }
 
     async fn list(&self, group: &str, plural: &str, scope: KeyScope) -> Result<Vec<Value>, Status> {
-        let objects = self.lister.cached(group, plural, &scope).await?;
+        let objects = self.lister.list_scope(group, plural, &scope).await?;
         Ok(objects.iter().filter_map(|object| object.value()).collect())
     }
 
@@ -116,7 +116,7 @@ impl Directory {
         port: &str,
     ) -> Result<Endpoint, ServiceError> {
         let service = self.service(namespace, name).await?;
-        let wanted = port_of(&service, port)
+        let service_port = port_of(&service, port)
             .ok_or_else(|| ServiceError::NoPort { name: name.to_owned(), port: port.to_owned() })?;
         let slices = self.list(SLICES, "endpointslices", KeyScope::Namespace(namespace.to_owned())).await?;
         let own = slices.iter().filter(|slice| {
@@ -124,7 +124,7 @@ impl Directory {
                 == Some(&name.into())
         });
         let ready: Vec<(IpAddr, u16, String)> =
-            own.flat_map(|slice| ready(slice, text(wanted, "name"))).collect();
+            own.flat_map(|slice| ready_endpoints(slice, text(service_port, "name"))).collect();
         if ready.is_empty() {
             return Err(ServiceError::NoEndpoints { name: name.to_owned() });
         }
@@ -147,7 +147,7 @@ fn port_of<'s>(service: &'s Value, port: &str) -> Option<&'s Value> {
 }
 
 /// Address, port and node of the ready endpoints of a slice that have a port of that name.
-fn ready(slice: &Value, port: &str) -> Vec<(IpAddr, u16, String)> {
+fn ready_endpoints(slice: &Value, port: &str) -> Vec<(IpAddr, u16, String)> {
     let list = |key: &str| slice.get(key).and_then(Value::as_array).into_iter().flatten();
     let number =
         list("ports").find(|one| text(one, "name") == port).and_then(|one| one.get("port")?.as_u64());
@@ -181,7 +181,7 @@ mod tests {
         let slice = json!({"ports": [{"name": "web", "port": 8080}], "endpoints": [
             {"addresses": ["10.128.0.2"], "nodeName": "a", "conditions": {"ready": true}},
             {"addresses": ["10.128.0.3"], "nodeName": "b", "conditions": {"ready": false}}]});
-        assert_eq!(ready(&slice, "web"), [("10.128.0.2".parse().unwrap(), 8080, "a".to_owned())]);
-        assert!(ready(&slice, "").is_empty());
+        assert_eq!(ready_endpoints(&slice, "web"), [("10.128.0.2".parse().unwrap(), 8080, "a".to_owned())]);
+        assert!(ready_endpoints(&slice, "").is_empty());
     }
 }

@@ -19,12 +19,12 @@ use super::kubelet;
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
     /// The URL cannot be read.
-    #[error("the URL {url:?} is invalid: {why}")]
+    #[error("the URL {url:?} is invalid: {error}")]
     Invalid {
         /// As it was written.
         url: String,
         /// What is wrong with it.
-        why: InvalidUri,
+        error: InvalidUri,
     },
     /// The URL is only a path.
     #[error("the URL {url} has no host")]
@@ -96,7 +96,7 @@ pub(crate) enum CallError {
     Timeout { call: String },
     /// `text` is the first line of the answer.
     #[error("the server answered {code}: {text}")]
-    Refused { code: StatusCode, text: String },
+    HttpStatus { code: StatusCode, text: String },
     #[error("the answer is not JSON: {0}")]
     Json(#[from] serde_json::Error),
 }

@@ -64,21 +64,21 @@ pub enum KubeconfigError {
 }
 
 /// How long such a webhook may take.
-const LIMIT: Duration = Duration::from_secs(30);
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server and the path that it is asked at.
 #[derive(Clone, Debug)]
-pub(crate) struct Remote {
+pub(crate) struct ReviewWebhook {
     server: Server,
     path: String,
 }
 
-impl Remote {
+impl ReviewWebhook {
     /// What the current context of a kubeconfig names; relative files in it are beside `folder`.
     ///
     /// # Errors
     /// What is missing or wrong.
-    pub(crate) fn of_kubeconfig(yaml: &str, folder: &Path) -> Result<Self, KubeconfigError> {
+    pub(crate) fn from_kubeconfig(yaml: &str, folder: &Path) -> Result<Self, KubeconfigError> {
         let config: Value = serde_saphyr::from_str(yaml).map_err(KubeconfigError::Yaml)?;
         let named = |list: &str, name: &str, what: &str| -> Value {
             let entries = config.get(list).and_then(Value::as_array).into_iter().flatten();
@@ -88,16 +88,16 @@ impl Remote {
         let context = named("contexts", text(&config, "current-context"), "context");
         let cluster = named("clusters", text(&context, "cluster"), "cluster");
         let user = named("users", text(&context, "user"), "user");
-        let ca_pem = pem(&cluster, "certificate-authority", folder)?.into_bytes();
-        let (mut server, path) = Server::at(text(&cluster, "server"), ca_pem)?;
+        let ca_pem = read_pem(&cluster, "certificate-authority", folder)?.into_bytes();
+        let (mut server, path) = Server::from_url(text(&cluster, "server"), ca_pem)?;
         server.skip_verification = cluster.get("insecure-skip-tls-verify") == Some(&Value::Bool(true));
-        let certificate = pem(&user, "client-certificate", folder)?;
+        let certificate = read_pem(&user, "client-certificate", folder)?;
         if !certificate.is_empty() {
-            server.proof = ServerAuth::Certificate(certificate, pem(&user, "client-key", folder)?);
+            server.auth = ServerAuth::Certificate(certificate, read_pem(&user, "client-key", folder)?);
         } else if !text(&user, "token").is_empty() {
-            server.proof = ServerAuth::Token(text(&user, "token").to_owned());
+            server.auth = ServerAuth::Token(text(&user, "token").to_owned());
         } else if !text(&user, "tokenFile").is_empty() {
-            server.proof = ServerAuth::TokenFile(folder.join(text(&user, "tokenFile")));
+            server.auth = ServerAuth::TokenFile(folder.join(text(&user, "tokenFile")));
         }
         if let Some(field) =
             ["username", "exec", "auth-provider"].into_iter().find(|field| user.get(*field).is_some())
@@ -112,13 +112,13 @@ impl Remote {
     /// # Errors
     /// As of [`Outbound::post_json`].
     pub(crate) async fn review(&self, outbound: &Outbound, review: &Value) -> Result<Value, CallError> {
-        outbound.post_json(&self.server, &self.path, review, LIMIT).await
+        outbound.post_json(&self.server, &self.path, review, WEBHOOK_TIMEOUT).await
     }
 }
 
 /// A certificate or key of a cluster or user, which is within the kubeconfig or in a file; empty where there is none.
-fn pem(of: &Value, key: &'static str, folder: &Path) -> Result<String, KubeconfigError> {
-    let (data, file) = (text(of, &format!("{key}-data")), text(of, key));
+fn read_pem(section: &Value, key: &'static str, folder: &Path) -> Result<String, KubeconfigError> {
+    let (data, file) = (text(section, &format!("{key}-data")), text(section, key));
     if !data.is_empty() {
         let bytes = STANDARD.decode(data).map_err(|source| KubeconfigError::Base64 { key, source })?;
         return String::from_utf8(bytes).map_err(|source| KubeconfigError::Text { key, source });
@@ -143,12 +143,12 @@ users: [{name: u, user: {client-certificate-data: Yg==, client-key-data: Yw==}}]
 contexts: [{name: k, context: {cluster: c, user: u}}]
 current-context: k
 ";
-        let remote = Remote::of_kubeconfig(yaml, Path::new("/")).unwrap();
+        let remote = ReviewWebhook::from_kubeconfig(yaml, Path::new("/")).unwrap();
         assert_eq!(
-            (remote.server.place, remote.path.as_str()),
+            (remote.server.location, remote.path.as_str()),
             (ServerLocation::Host("h".into(), 1), "/authn")
         );
-        assert_eq!(remote.server.proof, ServerAuth::Certificate("b".into(), "c".into()));
-        assert!(Remote::of_kubeconfig("clusters: []", Path::new("/")).is_err());
+        assert_eq!(remote.server.auth, ServerAuth::Certificate("b".into(), "c".into()));
+        assert!(ReviewWebhook::from_kubeconfig("clusters: []", Path::new("/")).is_err());
     }
 }

@@ -31,9 +31,9 @@ use tokio_rustls::client::TlsStream;
 
 /// How long a kubelet may take to accept a connection and start its answer. Beyond it: 500,
 /// as for a kubelet that is not there.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for one with an uplink, which may be slow and lose packets.
-const UPLINK_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const UPLINK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Most bytes of a kubelet's error text that are passed on; the rest is not read.
 const ERROR_BYTES_MAX: usize = 16 * 1024;
 
@@ -76,7 +76,7 @@ pub(crate) enum ReadError {
     #[error("{0}")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the kubelet answered {code}")]
-    Refused { code: StatusCode },
+    HttpStatus { code: StatusCode },
     #[error("the answer is not JSON: {0}")]
     Json(#[from] serde_json::Error),
     #[error("no answer in time")]
@@ -107,7 +107,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// 500 when it tells none.
-    pub(crate) fn of(node: &Value) -> Result<Self, Status> {
+    pub(crate) fn from_node(node: &Value) -> Result<Self, Status> {
         let addresses = node.pointer("/status/addresses").and_then(Value::as_array);
         let address = addresses
             .into_iter()
@@ -148,26 +148,27 @@ pub(crate) async fn get(
     endpoint: &Endpoint,
     path: &str,
 ) -> Result<Response<Incoming>, Status> {
-    let failed =
-        |why: Error| Status::internal(format_args!("Get \"https://{}{path}\": {why}", endpoint.authority()));
-    ask(kubelets, endpoint, Request::get(path)).await.map_err(failed)
+    let failed = |error: Error| {
+        Status::internal(format_args!("Get \"https://{}{path}\": {error}", endpoint.authority()))
+    };
+    round_trip(kubelets, endpoint, Request::get(path)).await.map_err(failed)
 }
 
 /// The object that a GET is answered with; of a longer answer than `bytes_max` nothing is made.
 ///
 /// # Errors
 /// Why there is none.
-pub(super) async fn read(
+pub(super) async fn get_json(
     kubelets: &Kubelets,
     endpoint: &Endpoint,
     path: &str,
     bytes_max: usize,
 ) -> Result<Value, ReadError> {
-    let answer = get(kubelets, endpoint, path).await?;
-    let code = answer.status();
-    let body = Limited::new(answer.into_body(), bytes_max).collect().await.map_err(ReadError::Body)?;
+    let response = get(kubelets, endpoint, path).await?;
+    let code = response.status();
+    let body = Limited::new(response.into_body(), bytes_max).collect().await.map_err(ReadError::Body)?;
     if !code.is_success() {
-        return Err(ReadError::Refused { code });
+        return Err(ReadError::HttpStatus { code });
     }
     Ok(serde_json::from_slice(&body.to_bytes())?)
 }
@@ -181,8 +182,8 @@ pub(crate) async fn send(
     endpoint: &Endpoint,
     request: http::request::Builder,
 ) -> Result<Response<Incoming>, Status> {
-    let failed = |why: Error| Status::internal(format_args!("error dialing backend: {why}"));
-    ask(kubelets, endpoint, request).await.map_err(failed)
+    let failed = |error: Error| Status::internal(format_args!("error dialing backend: {error}"));
+    round_trip(kubelets, endpoint, request).await.map_err(failed)
 }
 
 /// A stream to where `path` of the kubelet leads: an address in the pods' network.
@@ -195,11 +196,11 @@ pub(crate) async fn connect(
     path: &str,
 ) -> Result<TokioIo<Upgraded>, Error> {
     let request = Request::get(path).header(CONNECTION, "Upgrade").header(UPGRADE, STREAM);
-    let answer = ask(kubelets, endpoint, request).await?;
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return Ok(TokioIo::new(hyper::upgrade::on(answer).await?));
+    let response = round_trip(kubelets, endpoint, request).await?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(TokioIo::new(hyper::upgrade::on(response).await?));
     }
-    Err(failure(answer, "nodes", &endpoint.node).await.into())
+    Err(error_status(response, "nodes", &endpoint.node).await.into())
 }
 
 /// A connection to a kubelet that has proved who it is.
@@ -228,12 +229,12 @@ async fn dial(hub: &Hub, endpoint: &Endpoint) -> Result<BoxIo, Error> {
 }
 
 /// Asks within [`ANSWER_TIMEOUT`].
-async fn ask(
+async fn round_trip(
     kubelets: &Kubelets,
     endpoint: &Endpoint,
     request: http::request::Builder,
 ) -> Result<Response<Incoming>, Error> {
-    let asked = async {
+    let exchange = async {
         let stream = TokioIo::new(open(kubelets, endpoint).await?);
         let (mut sender, connection) = http1::handshake(stream).await?;
         tokio::spawn(async move {
@@ -245,14 +246,14 @@ async fn ask(
         let request = request.header(HOST, endpoint.authority()).body(Body::empty())?;
         Ok::<_, Error>(sender.send_request(request).await?)
     };
-    let limit = if endpoint.has_uplink { UPLINK_ANSWER_TIMEOUT } else { ANSWER_TIMEOUT };
-    tokio::time::timeout(limit, asked).await.unwrap_or(Err(Error::Timeout(limit)))
+    let timeout = if endpoint.has_uplink { UPLINK_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
+    tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(Error::Timeout(timeout)))
 }
 
 /// The status of an answer that is no success.
-pub(crate) async fn failure(answer: Response<Incoming>, plural: &str, name: &str) -> Status {
-    let code = answer.status();
-    let text = match Limited::new(answer.into_body(), ERROR_BYTES_MAX).collect().await {
+pub(crate) async fn error_status(response: Response<Incoming>, plural: &str, name: &str) -> Status {
+    let code = response.status();
+    let text = match Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await {
         Ok(body) => String::from_utf8_lossy(&body.to_bytes()).trim_end().to_owned(),
         Err(error) => error.to_string(),
     };
@@ -278,7 +279,7 @@ mod tests {
         let node = json!({"metadata": {"name": "n"}, "status": {
             "addresses": [{"type": "Hostname", "address": "n"}, {"type": "InternalIP", "address": "127.0.0.2"}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}}});
-        assert_eq!(Endpoint::of(&node).unwrap().authority(), "127.0.0.2:10250");
-        assert_eq!(Endpoint::of(&json!({"metadata": {"name": "n"}})).unwrap_err().code, 500);
+        assert_eq!(Endpoint::from_node(&node).unwrap().authority(), "127.0.0.2:10250");
+        assert_eq!(Endpoint::from_node(&json!({"metadata": {"name": "n"}})).unwrap_err().code, 500);
     }
 }

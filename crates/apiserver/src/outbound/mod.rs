@@ -36,18 +36,18 @@ use tokio_rustls::TlsConnector;
 use connect::Connector;
 
 pub(crate) use coracle_uplink::Io;
-pub(crate) use directory::Directory;
+pub(crate) use directory::ServiceResolver;
 pub use error::AddressError;
 pub(crate) use error::{CallError, ConnectError, SendError};
-pub(crate) use kubeconfig::Remote;
+pub(crate) use kubeconfig::ReviewWebhook;
 pub use kubeconfig::{ConfigFile, KubeconfigError};
 
 /// Most bytes of an answer that are read; a longer one is an error.
-const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Who asks extension servers when it is for nobody else.
 const AGGREGATOR: &str = "system:kube-aggregator";
 /// How long a connection that nobody uses is kept.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Servers whose clients are kept; beyond it all are forgotten and made anew when needed.
 const CLIENTS_MAX: usize = 256;
 
@@ -55,13 +55,13 @@ const CLIENTS_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Server {
     /// Where it is.
-    pub(crate) place: ServerLocation,
+    pub(crate) location: ServerLocation,
     /// The authorities that it is believed by, as PEM; empty for those of this machine.
     pub(crate) ca_pem: Vec<u8>,
     /// Whether anybody is believed.
     pub(crate) skip_verification: bool,
     /// How this server proves itself.
-    pub(crate) proof: ServerAuth,
+    pub(crate) auth: ServerAuth,
 }
 
 /// How the API server proves who it is.
@@ -84,16 +84,16 @@ impl Server {
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub(crate) fn at(url: &str, ca_pem: Vec<u8>) -> Result<(Self, String), AddressError> {
+    pub(crate) fn from_url(url: &str, ca_pem: Vec<u8>) -> Result<(Self, String), AddressError> {
         let parsed: Result<Uri, _> = url.parse();
-        let url = parsed.map_err(|why| AddressError::Invalid { url: url.to_owned(), why })?;
+        let url = parsed.map_err(|error| AddressError::Invalid { url: url.to_owned(), error })?;
         let Some(host) = url.host().map(str::to_owned) else { return Err(AddressError::NoHost { url }) };
         if url.scheme_str() != Some("https") {
             return Err(AddressError::NotHttps { url });
         }
         let path = url.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-        let place = ServerLocation::Host(host, url.port_u16().unwrap_or(443));
-        Ok((Self { place, ca_pem, skip_verification: false, proof: ServerAuth::None }, path))
+        let location = ServerLocation::Host(host, url.port_u16().unwrap_or(443));
+        Ok((Self { location, ca_pem, skip_verification: false, auth: ServerAuth::None }, path))
     }
 }
 
@@ -128,19 +128,19 @@ impl ServerLocation {
 ///
 /// # Errors
 /// What is wrong with it.
-pub(crate) fn webhook(client_config: &Value) -> Result<(Server, String), AddressError> {
+pub(crate) fn parse_client_config(client_config: &Value) -> Result<(Server, String), AddressError> {
     let ca_pem = STANDARD.decode(text(client_config, "caBundle")).map_err(AddressError::CaBundle)?;
     let Some(service) = client_config.get("service").filter(|service| !service.is_null()) else {
-        let (server, path) = Server::at(text(client_config, "url"), ca_pem)?;
+        let (server, path) = Server::from_url(text(client_config, "url"), ca_pem)?;
         // client-go drops empty segments, and envtest relies on it: its URLs are `https://host//path`.
         let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
         return Ok((server, format!("/{}", segments.join("/"))));
     };
     let port = service.get("port").and_then(Value::as_u64).unwrap_or(443);
     let own = |key: &str| text(service, key).to_owned();
-    let place = ServerLocation::Service(own("namespace"), own("name"), port.to_string());
+    let location = ServerLocation::Service(own("namespace"), own("name"), port.to_string());
     let path = format!("/{}", text(service, "path").trim_start_matches('/'));
-    Ok((Server { place, ca_pem, skip_verification: false, proof: ServerAuth::None }, path))
+    Ok((Server { location, ca_pem, skip_verification: false, auth: ServerAuth::None }, path))
 }
 
 type HttpClient = Client<Connector, Body>;
@@ -148,21 +148,21 @@ type HttpClient = Client<Connector, Body>;
 /// Calls servers; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Outbound {
-    directory: Directory,
+    resolver: ServiceResolver,
     clients: Arc<Mutex<HashMap<Server, HttpClient>>>,
 }
 
 impl Outbound {
-    pub(crate) fn new(directory: Directory) -> Self {
-        Self { directory, clients: Arc::default() }
+    pub(crate) fn new(resolver: ServiceResolver) -> Self {
+        Self { resolver, clients: Arc::default() }
     }
 
     /// A connection to a server, of which nothing is encrypted yet.
     ///
     /// # Errors
     /// Why there is none.
-    pub(crate) async fn connect(&self, place: &ServerLocation) -> Result<Box<dyn Io>, ConnectError> {
-        connect::open(&self.directory, place).await
+    pub(crate) async fn connect(&self, location: &ServerLocation) -> Result<Box<dyn Io>, ConnectError> {
+        connect::open(&self.resolver, location).await
     }
 
     /// A connection to an address of the pods' network, through the kubelet of a node.
@@ -175,7 +175,7 @@ impl Outbound {
         address: IpAddr,
         port: u16,
     ) -> Result<Box<dyn Io>, ConnectError> {
-        connect::pod_connection(&self.directory, node, address, port).await
+        connect::pod_connection(&self.resolver, node, address, port).await
     }
 
     /// How kubelets are spoken to.
@@ -183,15 +183,15 @@ impl Outbound {
     /// # Errors
     /// [`kubelet::Error::NotConfigured`].
     pub(crate) fn kubelets(&self) -> Result<&kubelet::Kubelets, kubelet::Error> {
-        self.directory.kubelets()
+        self.resolver.kubelets()
     }
 
     /// A connection to a kubelet, encrypted already.
     ///
     /// # Errors
     /// Why there is none.
-    pub(crate) async fn kubelet(&self, node: &Value) -> Result<Box<dyn Io>, ConnectError> {
-        let (kubelets, endpoint) = self.directory.kubelet(node)?;
+    pub(crate) async fn connect_kubelet(&self, node: &Value) -> Result<Box<dyn Io>, ConnectError> {
+        let (kubelets, endpoint) = self.resolver.kubelet(node)?;
         Ok(Box::new(kubelet::open(kubelets, &endpoint).await?))
     }
 
@@ -203,23 +203,23 @@ impl Outbound {
         &self,
         node: &Value,
         path: &str,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Value, kubelet::ReadError> {
-        let (kubelets, endpoint) = self.directory.kubelet(node)?;
-        let asked = kubelet::read(kubelets, &endpoint, path, ANSWER_BYTES_MAX);
-        tokio::time::timeout(limit, asked).await.unwrap_or(Err(kubelet::ReadError::Timeout))
+        let (kubelets, endpoint) = self.resolver.kubelet(node)?;
+        let round_trip = kubelet::get_json(kubelets, &endpoint, path, RESPONSE_BYTES_MAX);
+        tokio::time::timeout(timeout, round_trip).await.unwrap_or(Err(kubelet::ReadError::Timeout))
     }
 
     /// Encrypts a connection to a server that is not verified.
     ///
     /// # Errors
     /// When the handshake fails.
-    pub(crate) async fn encrypted(
+    pub(crate) async fn tls_unverified(
         &self,
         stream: Box<dyn Io>,
         name: &str,
     ) -> Result<Box<dyn Io>, ConnectError> {
-        let tls = Arc::new(coracle_pki::tls::credulous_client(None)?);
+        let tls = Arc::new(coracle_pki::tls::insecure_client(None)?);
         let name = ServerName::try_from(name.to_owned())?;
         Ok(Box::new(TlsConnector::from(tls).connect(name, stream).await?))
     }
@@ -232,9 +232,9 @@ impl Outbound {
         if clients.len() >= CLIENTS_MAX {
             clients.clear();
         }
-        let connector = Connector::new(self.directory.clone(), server)?;
+        let connector = Connector::new(self.resolver.clone(), server)?;
         let mut builder = Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
         let client = builder.build(connector);
         clients.insert(server.clone(), client.clone());
         Ok(client)
@@ -250,7 +250,7 @@ impl Outbound {
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, SendError> {
         let client = self.client(server)?;
-        let authority = server.place.authority();
+        let authority = server.location.authority();
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         *request.uri_mut() = format!("https://{authority}{path}").parse().map_err(http::Error::from)?;
         request.headers_mut().insert(HOST, authority.parse().map_err(http::Error::from)?);
@@ -266,20 +266,25 @@ impl Outbound {
         server: &Server,
         path: &str,
         body: &Value,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Value, CallError> {
         let mark = if path.contains('?') { '&' } else { '?' };
-        let path = format!("{path}{mark}timeout={}s", limit.as_secs().max(1));
+        let path = format!("{path}{mark}timeout={}s", timeout.as_secs().max(1));
         let request = Request::post(&path).header(CONTENT_TYPE, "application/json");
-        self.exchange(server, request, Bytes::from(body.to_string()), limit).await
+        self.exchange(server, request, Bytes::from(body.to_string()), timeout).await
     }
 
     /// Reads an object.
     ///
     /// # Errors
     /// As of [`Outbound::post_json`].
-    pub(crate) async fn get(&self, server: &Server, path: &str, limit: Duration) -> Result<Value, CallError> {
-        self.exchange(server, Request::get(path), Bytes::new(), limit).await
+    pub(crate) async fn get(
+        &self,
+        server: &Server,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<Value, CallError> {
+        self.exchange(server, Request::get(path), Bytes::new(), timeout).await
     }
 
     async fn exchange(
@@ -287,13 +292,13 @@ impl Outbound {
         server: &Server,
         request: http::request::Builder,
         body: Bytes,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Value, CallError> {
         let mut request = request.header(ACCEPT, "application/json");
-        if server.proof == ServerAuth::FrontProxy {
+        if server.auth == ServerAuth::FrontProxy {
             request = request.header("x-remote-user", AGGREGATOR).header("x-remote-group", UserInfo::MASTERS);
         }
-        let token = match &server.proof {
+        let token = match &server.auth {
             ServerAuth::Token(token) => Some(token.clone()),
             ServerAuth::TokenFile(path) => {
                 let token = std::fs::read_to_string(path);
@@ -306,21 +311,21 @@ impl Outbound {
         }
         let request = request.body(Body::from(body))?;
         let method = if request.method() == Method::POST { "Post" } else { "Get" };
-        let call = format!("{method} \"https://{}{}\"", server.place.authority(), request.uri());
-        let asked = async {
-            let answer = self.send(server, request).await?;
-            let code = answer.status();
-            let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let call = format!("{method} \"https://{}{}\"", server.location.authority(), request.uri());
+        let round_trip = async {
+            let response = self.send(server, request).await?;
+            let code = response.status();
+            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
             Ok::<_, SendError>((code, body.map_err(SendError::Body)?.to_bytes()))
         };
-        let (code, body) = match tokio::time::timeout(limit, asked).await {
-            Ok(Ok(answer)) => answer,
+        let (code, body) = match tokio::time::timeout(timeout, round_trip).await {
+            Ok(Ok(response)) => response,
             Ok(Err(source)) => return Err(CallError::Send { call, source: Box::new(source) }),
             Err(_) => return Err(CallError::Timeout { call }),
         };
         if !code.is_success() {
             let text = String::from_utf8_lossy(&body).lines().next().unwrap_or_default().to_owned();
-            return Err(CallError::Refused { code, text });
+            return Err(CallError::HttpStatus { code, text });
         }
         Ok(serde_json::from_slice(&body)?)
     }
@@ -335,14 +340,17 @@ mod tests {
     fn a_client_config_says_where_a_webhook_is() {
         let service =
             json!({"service": {"namespace": "n", "name": "s", "path": "/check"}, "caBundle": "YQ=="});
-        let (server, path) = webhook(&service).unwrap();
-        assert_eq!((server.place.authority().as_str(), path.as_str()), ("s.n.svc:443", "/check"));
+        let (server, path) = parse_client_config(&service).unwrap();
+        assert_eq!((server.location.authority().as_str(), path.as_str()), ("s.n.svc:443", "/check"));
         assert_eq!(server.ca_pem, b"a");
         let url = json!({"url": "https://127.0.0.1:8443/a?b=c"});
-        let (server, path) = webhook(&url).unwrap();
-        assert_eq!((server.place, path.as_str()), (ServerLocation::Host("127.0.0.1".into(), 8443), "/a?b=c"));
-        assert!(webhook(&json!({"url": "https://"})).is_err());
-        assert!(webhook(&json!({"caBundle": "?"})).is_err());
+        let (server, path) = parse_client_config(&url).unwrap();
+        assert_eq!(
+            (server.location, path.as_str()),
+            (ServerLocation::Host("127.0.0.1".into(), 8443), "/a?b=c")
+        );
+        assert!(parse_client_config(&json!({"url": "https://"})).is_err());
+        assert!(parse_client_config(&json!({"caBundle": "?"})).is_err());
     }
 
     #[test]
@@ -350,7 +358,7 @@ mod tests {
         for (url, expected) in
             [("https://a//mutate-pod", "/mutate-pod"), ("https://a/b//c/", "/b/c"), ("https://a", "/")]
         {
-            assert_eq!(webhook(&serde_json::json!({ "url": url })).unwrap().1, expected);
+            assert_eq!(parse_client_config(&serde_json::json!({ "url": url })).unwrap().1, expected);
         }
     }
 }

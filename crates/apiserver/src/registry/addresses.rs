@@ -34,7 +34,7 @@ fn key_of(address: Ipv4Addr) -> ObjectKey {
 }
 
 /// Whether an IPAddress says that a Service has it.
-fn names(object: &Value, service: &Value) -> bool {
+fn has_parent(object: &Value, service: &Value) -> bool {
     let parent = |field: &str| {
         object.pointer("/spec/parentRef").and_then(|parent| parent.get(field)).and_then(Value::as_str)
     };
@@ -57,18 +57,19 @@ impl Strategy for IpAddressStrategy {
         _: bool,
     ) -> Result<Option<Reservation>, Status> {
         let address = old.filter(|_| new.is_none()).and_then(|old| meta::name(old).parse::<Ipv4Addr>().ok());
-        let Some(address) = address.filter(|address| registry.0.services.claim_of(*address).is_some()) else {
+        let Some(address) = address.filter(|address| registry.0.services.claim_key(*address).is_some())
+        else {
             return Ok(None);
         };
         // What cannot be found out stays claimed.
-        let Ok(services) = registry.0.lister.everything("", "services").await else { return Ok(None) };
+        let Ok(services) = registry.0.lister.list("", "services").await else { return Ok(None) };
         let mut all = services.iter().filter_map(|object| object.value());
         let is_taken = all.any(|service| registry.0.services.addresses_of(&service).contains(&address));
         Ok((!is_taken).then(|| registry.0.services.free_address(address)))
     }
 
     /// A new object claims its address, so that no Service gets it.
-    fn extend(
+    fn extend_transaction(
         &self,
         registry: &Registry,
         old: Option<&Value>,
@@ -77,7 +78,7 @@ impl Strategy for IpAddressStrategy {
     ) -> Result<(), Status> {
         if old.is_none()
             && let Some(address) = new.and_then(|new| meta::name(new).parse::<Ipv4Addr>().ok())
-            && let Some(claim) = registry.0.services.claim_of(address)
+            && let Some(claim) = registry.0.services.claim_key(address)
         {
             transaction.claim(claim, key_of(address).bytes());
         }
@@ -99,11 +100,11 @@ impl Registry {
         let of = |service: Option<&Value>| -> BTreeSet<Ipv4Addr> {
             service.map(|service| self.0.services.addresses_of(service)).unwrap_or_default()
         };
-        let (held, wanted) = (of(old), of(new));
-        for gone in held.difference(&wanted) {
+        let (held, desired) = (of(old), of(new));
+        for gone in held.difference(&desired) {
             transaction.release(key_of(*gone).bytes());
         }
-        for made in wanted.difference(&held) {
+        for made in desired.difference(&held) {
             let Some(service) = new else { continue };
             transaction.write(key_of(*made).bytes(), self.address_object(*made, service)?);
         }
@@ -128,10 +129,10 @@ impl Registry {
             "spec": { "parentRef": parent },
         }));
         fields::track(row, &fields::writer(row, request::MANAGER, ""), None, &mut object)?;
-        let managers = fields::take(&mut object);
+        let managed_fields = fields::take(&mut object);
         kinds::create(row.rules, row.internal_schema()?, &mut object);
-        metadata::begin(&mut object, "", crate::clock::now());
-        fields::put(&mut object, managers);
+        metadata::init_system_fields(&mut object, "", crate::clock::now());
+        fields::put(&mut object, managed_fields);
         row.stored.seal(&key_of(address).bytes(), &row.encode(&object)?)
     }
 
@@ -142,18 +143,18 @@ impl Registry {
     /// [`StartError`] when the store does not answer.
     pub(super) async fn load_addresses(&self) -> Result<(), StartError> {
         let mut owners: BTreeMap<Ipv4Addr, Value> = BTreeMap::new();
-        for service in self.loaded("", "services").await?.iter().filter_map(|object| object.value()) {
+        for service in self.load_cached("", "services").await?.iter().filter_map(|object| object.value()) {
             for address in self.0.services.addresses_of(&service) {
                 owners.entry(address).or_insert_with(|| service.clone());
             }
         }
-        let lost = |source| StartError::Store { what: "IPAddresses", source };
+        let store_error = |source| StartError::Store { what: "IPAddresses", source };
         let kv = &*self.0.storage.kv;
-        for object in self.loaded(GROUP, PLURAL).await? {
+        for object in self.load_cached(GROUP, PLURAL).await? {
             let Ok(address) = object.name().parse::<Ipv4Addr>() else { continue };
             let value = object.value().unwrap_or_default();
             if let Some(owner) = owners.get(&address) {
-                if names(&value, owner) {
+                if has_parent(&value, owner) {
                     owners.remove(&address);
                 }
                 continue;
@@ -161,29 +162,29 @@ impl Registry {
             let manager = meta::labels(&value).and_then(|labels| labels.get(MANAGER_LABEL));
             if manager.and_then(Value::as_str) == Some(MANAGER) {
                 let key = key_of(address).bytes();
-                Transaction::default().delete(kv, key, object.revision).await.map_err(lost)?;
-            } else if let Some(claim) = self.0.services.claim_of(address) {
+                Transaction::default().delete(kv, key, object.revision).await.map_err(store_error)?;
+            } else if let Some(claim) = self.0.services.claim_key(address) {
                 let owner = key_of(address).bytes();
-                storage::put(kv, claim, 0, owner).await.map_err(lost)?;
+                storage::put(kv, claim, 0, owner).await.map_err(store_error)?;
             }
         }
         for (address, service) in &owners {
             let made = self.address_object(*address, service);
-            let made = made.map_err(|e| StartError::Object { what: "Service", why: e.message })?;
+            let made = made.map_err(|e| StartError::Object { what: "Service", message: e.message })?;
             let key = key_of(*address).bytes();
-            let found = storage::get(kv, key.clone()).await.map_err(lost)?;
+            let found = storage::get(kv, key.clone()).await.map_err(store_error)?;
             let expected = found.map_or(0, |kv| kv.mod_revision);
             // Another master may do the same; one of them is enough.
-            storage::put(kv, key, expected, made).await.map_err(lost)?;
+            storage::put(kv, key, expected, made).await.map_err(store_error)?;
         }
         Ok(())
     }
 
     /// What the cache of a kind holds at the start.
-    async fn loaded(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, StartError> {
+    async fn load_cached(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, StartError> {
         let index = self.resources();
         let Some(row) = index.find_stored(group, plural) else { return Ok(Vec::new()) };
-        let cache = self.0.storage.caches.kind(&row.stored).await;
+        let cache = self.0.storage.caches.get_or_load(&row.stored).await;
         let cache = cache.map_err(|source| StartError::Store { what: "addresses", source })?;
         Ok(cache.snapshot(&KeyScope::All, None).objects)
     }

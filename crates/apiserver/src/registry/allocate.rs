@@ -19,23 +19,23 @@ impl Bitmap {
     }
 
     /// Whether `at` is taken.
-    pub(super) fn is_taken(&self, at: usize) -> bool {
-        self.words.get(at / 64).is_some_and(|word| word & (1 << (at % 64)) != 0)
+    pub(super) fn is_taken(&self, index: usize) -> bool {
+        self.words.get(index / 64).is_some_and(|word| word & (1 << (index % 64)) != 0)
     }
 
     /// Takes `at`; false when it was taken already or is out of range.
-    pub(super) fn take(&mut self, at: usize) -> bool {
-        if at >= self.len || self.is_taken(at) {
+    pub(super) fn take(&mut self, index: usize) -> bool {
+        if index >= self.len || self.is_taken(index) {
             return false;
         }
-        self.words[at / 64] |= 1 << (at % 64);
+        self.words[index / 64] |= 1 << (index % 64);
         true
     }
 
     /// Gives `at` back.
-    pub(super) fn release(&mut self, at: usize) {
-        if let Some(word) = self.words.get_mut(at / 64) {
-            *word &= !(1 << (at % 64));
+    pub(super) fn release(&mut self, index: usize) {
+        if let Some(word) = self.words.get_mut(index / 64) {
+            *word &= !(1 << (index % 64));
         }
     }
 
@@ -51,15 +51,15 @@ impl Bitmap {
     }
 
     fn free_in(&self, from: usize, to: usize) -> Option<usize> {
-        let mut at = from;
-        while at < to {
+        let mut index = from;
+        while index < to {
             // Whole words that are full are skipped at once.
-            if at.is_multiple_of(64) && self.words.get(at / 64) == Some(&u64::MAX) {
-                at += 64;
-            } else if self.is_taken(at) {
-                at += 1;
+            if index.is_multiple_of(64) && self.words.get(index / 64) == Some(&u64::MAX) {
+                index += 64;
+            } else if self.is_taken(index) {
+                index += 1;
             } else {
-                return Some(at);
+                return Some(index);
             }
         }
         None

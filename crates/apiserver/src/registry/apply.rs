@@ -11,54 +11,54 @@ use coracle_machinery::managed;
 use serde_json::{Map, Value};
 
 use crate::registry::change::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
-use crate::registry::fields::{self, Managers};
-use crate::registry::read::{namespace_of, target};
+use crate::registry::fields::{self, FieldTracking};
+use crate::registry::read::{namespace_of, object_key};
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::Call;
-use crate::resources::{Row, ServedObject};
+use crate::resources::{ResourceRow, ServedObject};
 
 /// How often an application tries to create what others create and delete meanwhile.
 const ATTEMPTS_MAX: usize = 4;
 
 /// What the body of an application states.
-pub(super) struct Statement {
+pub(super) struct ApplyConfiguration {
     /// The object, as far as it is stated.
     pub(super) value: Value,
     /// What is to be told of the body.
     pub(super) warnings: Vec<String>,
     /// Why strict validation refuses it.
-    refusal: Option<String>,
+    strict_error: Option<String>,
 }
 
-impl Statement {
+impl ApplyConfiguration {
     /// That of a call.
     ///
     /// # Errors
     /// 400 for what is no YAML.
-    pub(super) fn of_call(call: &Call) -> Result<Self, Status> {
+    pub(super) fn from_call(call: &Call) -> Result<Self, Status> {
         let (mut value, errors) = decode::yaml_document(&call.body)
-            .map_err(|why| Status::bad_request(format!("error decoding YAML: {why}")))?;
-        decode::whole_numbers(&mut value);
+            .map_err(|message| Status::bad_request(format!("error decoding YAML: {message}")))?;
+        decode::normalize_numbers(&mut value);
         let value = match value {
             Value::Null => Value::Object(Map::new()),
             value @ Value::Object(_) => value,
             _ => {
-                let why = "json: cannot unmarshal into Go value of type map[string]interface {}";
+                let message = "json: cannot unmarshal into Go value of type map[string]interface {}";
                 return Err(Status::bad_request(format!(
-                    "error decoding YAML: error unmarshaling JSON: {why}"
+                    "error decoding YAML: error unmarshaling JSON: {message}"
                 )));
             }
         };
-        let (mut warnings, mut refusal) = (Vec::new(), None);
+        let (mut warnings, mut strict_error) = (Vec::new(), None);
         match call.field_validation {
             FieldValidation::Strict if !errors.is_empty() => {
-                let why = format!("error strict decoding YAML: error converting YAML to JSON: {errors}");
-                refusal = Some(why);
+                let message = format!("error strict decoding YAML: error converting YAML to JSON: {errors}");
+                strict_error = Some(message);
             }
             FieldValidation::Warn => warnings = errors.into_warnings(),
             FieldValidation::Strict | FieldValidation::Ignore => {}
         }
-        Ok(Self { value, warnings, refusal })
+        Ok(Self { value, warnings, strict_error })
     }
 
     /// Refuses a body that says a field twice, under strict validation. Kubernetes does so after it has applied the
@@ -66,15 +66,15 @@ impl Statement {
     ///
     /// # Errors
     /// 400.
-    pub(super) fn check_strictly(&self) -> Result<(), Status> {
-        self.refusal.as_ref().map_or(Ok(()), |why| Err(Status::bad_request(why.as_str())))
+    pub(super) fn check_strict(&self) -> Result<(), Status> {
+        self.strict_error.as_ref().map_or(Ok(()), |message| Err(Status::bad_request(message.as_str())))
     }
 }
 
 /// What a manager states about an object.
 struct ApplyObject<'a> {
-    row: &'a Row,
-    statement: &'a Statement,
+    row: &'a ResourceRow,
+    configuration: &'a ApplyConfiguration,
     schema: &'a Schema,
     gvk: Gvk,
     manager: &'a str,
@@ -86,14 +86,15 @@ struct ApplyObject<'a> {
 
 impl ApplyObject<'_> {
     /// The object with the statement laid over it, fitted to its schema, with its managers.
-    fn merge_statement(&self, stored: Option<&Value>) -> Result<Value, Status> {
+    fn merge(&self, stored: Option<&Value>) -> Result<Value, Status> {
         let writer = fields::writer(self.row, self.manager, self.part.as_str());
         let mut object =
-            managed::apply(stored, &self.statement.value, self.schema, &self.gvk, &writer, self.force)?;
+            managed::apply(stored, &self.configuration.value, self.schema, &self.gvk, &writer, self.force)?;
         let managers = fields::take(&mut object);
         // Unknown fields were refused; this drops nulls and makes values canonical.
-        decode::merged(&mut object, self.schema).map_err(|why| managed::unfit(&object, &why))?;
-        self.statement.check_strictly()?;
+        decode::merged(&mut object, self.schema)
+            .map_err(|message| managed::conversion_failure(&object, &message))?;
+        self.configuration.check_strict()?;
         fields::put(&mut object, managers);
         bodies::ensure_namespace(&mut object, self.namespace)?;
         bodies::check_name(&object, self.name)?;
@@ -103,20 +104,25 @@ impl ApplyObject<'_> {
 
 impl ObjectUpdate for ApplyObject<'_> {
     fn apply(&self, stored: &Value) -> Result<UpdatedObject, Status> {
-        self.merge_statement(Some(stored)).map(UpdatedObject::from)
+        self.merge(Some(stored)).map(UpdatedObject::from)
     }
 }
 
 impl Registry {
     /// Server-side apply of an object or of a part that speaks the object's own kind.
-    pub(super) async fn apply(&self, row: &Arc<Row>, call: &Call, part: ObjectPart) -> Result<Reply, Status> {
-        let key = target(row, call)?;
-        let mut statement = Statement::of_call(call)?;
-        let mut warnings = std::mem::take(&mut statement.warnings);
+    pub(super) async fn apply(
+        &self,
+        row: &Arc<ResourceRow>,
+        call: &Call,
+        part: ObjectPart,
+    ) -> Result<Reply, Status> {
+        let key = object_key(row, call)?;
+        let mut configuration = ApplyConfiguration::from_call(call)?;
+        let mut warnings = std::mem::take(&mut configuration.warnings);
         let namespace = namespace_of(row, call).unwrap_or_default();
-        let change = ApplyObject {
+        let update = ApplyObject {
             row,
-            statement: &statement,
+            configuration: &configuration,
             schema: row.schema.get()?,
             gvk: row.resource.gvk(),
             manager: &call.field_manager,
@@ -125,20 +131,20 @@ impl Registry {
             namespace,
             name: key.name(),
         };
-        let (options, managers) = (call.write_options(), Managers::Settled);
-        let target = UpdateTarget { managers, ..UpdateTarget::of_call(row, &key, part, call, &options) };
+        let (options, tracking) = (call.write_options(), FieldTracking::Done);
+        let target = UpdateTarget { tracking, ..UpdateTarget::from_call(row, &key, part, call, &options) };
         for attempt in 1.. {
-            let missing = match self.change(&target, &change).await {
-                Ok(changed) => {
-                    warnings.extend(changed.warnings);
+            let missing = match self.guaranteed_update(&target, &update).await {
+                Ok(updated) => {
+                    warnings.extend(updated.warnings);
                     return Ok(
-                        render::object(row, 200, changed.body, call.format.shape)?.with_warnings(warnings)
+                        render::object(row, 200, updated.body, call.format.shape)?.with_warnings(warnings)
                     );
                 }
                 Err(status) if status.code == 404 && part == ObjectPart::Object => status,
                 Err(status) => return Err(status),
             };
-            match self.apply_new(&change, row, call).await {
+            match self.create_on_apply(&update, row, call).await {
                 Ok((body, more)) => {
                     warnings.extend(more);
                     return Ok(render::object(row, 201, body, call.format.shape)?.with_warnings(warnings));
@@ -152,24 +158,24 @@ impl Registry {
     }
 
     /// Makes the object of what is stated and nothing else.
-    async fn apply_new(
+    async fn create_on_apply(
         &self,
-        change: &ApplyObject<'_>,
-        row: &Arc<Row>,
+        update: &ApplyObject<'_>,
+        row: &Arc<ResourceRow>,
         call: &Call,
     ) -> Result<(bytes::Bytes, Vec<String>), Status> {
-        let mut object = change.merge_statement(None)?;
+        let mut object = update.merge(None)?;
         let uid = meta::uid(&object);
         if !uid.is_empty() {
-            let why = format!(
+            let message = format!(
                 "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
             );
-            return Err(Status::conflict(&row.resource.group, &row.resource.plural, change.name, why));
+            return Err(Status::conflict(&row.resource.group, &row.resource.plural, update.name, message));
         }
-        call.may_create()?;
+        call.authorize_create()?;
         // A version that nothing has any more does not stop the creation.
         meta::set(&mut object, "resourceVersion", Value::Null);
-        self.create_object(row, call, change.namespace, ServedObject(object), Managers::Settled).await
+        self.create_object(row, call, update.namespace, ServedObject(object), FieldTracking::Done).await
     }
 }
 

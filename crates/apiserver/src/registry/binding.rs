@@ -19,24 +19,24 @@ use crate::registry::strategy::Strategy;
 use crate::registry::unstored::posted_attributes;
 use crate::registry::{Registry, Reply, bodies};
 use crate::request::Call;
-use crate::resources::{Row, failure};
+use crate::resources::{ResourceRow, failure};
 
 /// Bindings that are posted to their namespace; `pods/binding` is the pods' own.
 pub(super) struct BindingStrategy;
 
 impl Strategy for BindingStrategy {
-    fn answer<'a>(
+    fn handle_virtual<'a>(
         &self,
         registry: &'a Registry,
-        row: &'a Arc<Row>,
+        row: &'a Arc<ResourceRow>,
         _: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
         Some(Box::pin(async move {
             let index = registry.resources();
             let pods = index.find("", "v1", "pods").ok_or_else(failure::resource_not_found)?;
-            let part = pods.resource.subresource("binding").ok_or_else(failure::resource_not_found)?;
-            registry.bind(row, part, call).await
+            let subresource = pods.resource.subresource("binding").ok_or_else(failure::resource_not_found)?;
+            registry.bind(row, subresource, call).await
         }))
     }
 }
@@ -50,23 +50,23 @@ struct Bind {
 impl ObjectUpdate for Bind {
     fn apply(&self, stored: &Value) -> Result<UpdatedObject, Status> {
         let name = meta::name(stored);
-        let refuse = |why: String| Err(Status::conflict("", "pods/binding", name, why));
+        let conflict = |message: String| Err(Status::conflict("", "pods/binding", name, message));
         let node = text(&stored["spec"], "nodeName");
         let uid = meta::uid(&self.binding);
         if !uid.is_empty() && uid != meta::uid(stored) {
-            return refuse(format!(
+            return conflict(format!(
                 "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
                 meta::uid(stored)
             ));
         }
         if meta::is_deleting(stored) {
-            return refuse(format!("pod {name} is being deleted, cannot be assigned to a host"));
+            return conflict(format!("pod {name} is being deleted, cannot be assigned to a host"));
         }
         if !node.is_empty() {
-            return refuse(format!("pod {name} is already assigned to node {node:?}"));
+            return conflict(format!("pod {name} is already assigned to node {node:?}"));
         }
         if stored["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
-            return refuse(format!("pod {name} has non-empty .spec.schedulingGates"));
+            return conflict(format!("pod {name} has non-empty .spec.schedulingGates"));
         }
         let mut pod = stored.clone();
         pod["spec"]["nodeName"] = self.binding["target"]["name"].clone();
@@ -94,15 +94,15 @@ impl Registry {
     /// POST of a Binding, to a pod's subresource or to `bindings`.
     pub(super) async fn bind(
         &self,
-        row: &Arc<Row>,
-        part: &Subresource,
+        row: &Arc<ResourceRow>,
+        subresource: &Subresource,
         call: &Call,
     ) -> Result<Reply, Status> {
-        let Decoded { value: mut binding, warnings } = bodies::part(row, part, call)?;
+        let Decoded { value: mut binding, warnings } = bodies::subresource(row, subresource, call)?;
         let namespace = call.info.namespace.as_deref().unwrap_or_default();
-        let said = meta::name(&binding).to_owned();
-        let name = call.info.name.as_deref().unwrap_or(&said);
-        if said != name {
+        let body_name = meta::name(&binding).to_owned();
+        let name = call.info.name.as_deref().unwrap_or(&body_name);
+        if body_name != name {
             return Err(Status::bad_request("name in URL does not match name in Binding object"));
         }
         let index = self.resources();
@@ -115,10 +115,10 @@ impl Registry {
             return Err(Status::bad_request("Name parameter required."));
         }
         let key = pods.key(namespace, name)?;
-        let target = UpdateTarget::of_server(pods, &key, &call.user, call.dry_run);
+        let target = UpdateTarget::for_server(pods, &key, &call.user, call.dry_run);
         self.0.admission.validate(&attributes, &binding).await?;
-        self.change(&target, &Bind { binding, now: crate::clock::now() }).await?;
-        Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.notes.into_warnings()))
+        self.guaranteed_update(&target, &Bind { binding, now: crate::clock::now() }).await?;
+        Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
     }
 }
 

@@ -8,7 +8,7 @@ use coracle_machinery::decode::{self, Decoded, Format};
 use serde_json::Value;
 
 use crate::request::{Call, body_format};
-use crate::resources::Row;
+use crate::resources::ResourceRow;
 
 /// The version before `policy/v1`, which old clients still evict pods by.
 const OLD_POLICY: &str = "policy/v1beta1";
@@ -25,7 +25,7 @@ pub(super) fn format(call: &Call) -> Result<Format, Status> {
 ///
 /// # Errors
 /// 415, and 400 for bodies that do not parse, do not fit the schema or are of another kind.
-pub(super) fn object(row: &Row, call: &Call) -> Result<Decoded, Status> {
+pub(super) fn object(row: &ResourceRow, call: &Call) -> Result<Decoded, Status> {
     let schema = row.schema.get()?;
     let mut decoded = decode::object(&call.body, format(call)?, schema, call.field_validation)?;
     if row.is_custom() {
@@ -36,16 +36,16 @@ pub(super) fn object(row: &Row, call: &Call) -> Result<Decoded, Status> {
 }
 
 /// A custom object must say what it is.
-fn check_custom_type(row: &Row, object: &Value) -> Result<(), Status> {
-    let (api_version, kind, wanted) = (meta::api_version(object), meta::kind(object), &*row.resource.kind);
+fn check_custom_type(row: &ResourceRow, object: &Value) -> Result<(), Status> {
+    let (api_version, kind, expected) = (meta::api_version(object), meta::kind(object), &*row.resource.kind);
     if api_version != row.api_version {
         return Err(Status::bad_request(format!(
             "the API version in the data ({api_version}) does not match the expected API version ({})",
             row.api_version
         )));
     }
-    if !kind.is_empty() && kind != wanted {
-        let error = FieldError::invalid("kind", kind, format!("must be {wanted}"));
+    if !kind.is_empty() && kind != expected {
+        let error = FieldError::invalid("kind", kind, format!("must be {expected}"));
         return Err(Status::invalid(&row.resource.group, kind, meta::name(object), vec![error]));
     }
     Ok(())
@@ -55,12 +55,16 @@ fn check_custom_type(row: &Row, object: &Value) -> Result<(), Status> {
 ///
 /// # Errors
 /// As of [`object`].
-pub(super) fn part(row: &Row, part: &Subresource, call: &Call) -> Result<Decoded, Status> {
+pub(super) fn subresource(
+    row: &ResourceRow,
+    subresource: &Subresource,
+    call: &Call,
+) -> Result<Decoded, Status> {
     let (schema, gvk) = row
-        .subresource_type(part)
-        .ok_or_else(|| Status::internal(format_args!("there is no schema of {}", part.kind)))?;
+        .subresource_type(subresource)
+        .ok_or_else(|| Status::internal(format_args!("there is no schema of {}", subresource.kind)))?;
     let mut decoded = decode::object(&call.body, format(call)?, schema, call.field_validation)?;
-    if &*part.name == "eviction" && meta::api_version(&decoded.value) == OLD_POLICY {
+    if &*subresource.name == "eviction" && meta::api_version(&decoded.value) == OLD_POLICY {
         decoded.value["apiVersion"] = gvk.api_version().into();
     }
     decode::check_type(&mut decoded.value, &gvk)?;
@@ -75,7 +79,7 @@ pub(super) fn ensure_namespace(object: &mut Value, namespace: &str) -> Result<()
     match meta::namespace(object) {
         _ if namespace.is_empty() => meta::set(object, "namespace", Value::Null),
         "" => meta::set(object, "namespace", namespace),
-        said if said == namespace => {}
+        actual if actual == namespace => {}
         _ => {
             return Err(Status::bad_request(
                 "the namespace of the provided object does not match the namespace sent on the request",
@@ -91,12 +95,12 @@ pub(super) fn ensure_namespace(object: &mut Value, namespace: &str) -> Result<()
 /// 400 when it has none or another.
 pub(super) fn check_name(object: &Value, name: &str) -> Result<(), Status> {
     match meta::name(object) {
-        said if said == name => Ok(()),
+        actual if actual == name => Ok(()),
         "" => Err(Status::bad_request(format!(
             "the name of the object ({name} based on URL) was undeterminable: name must be provided"
         ))),
-        said => Err(Status::bad_request(format!(
-            "the name of the object ({said}) does not match the name on the URL ({name})"
+        actual => Err(Status::bad_request(format!(
+            "the name of the object ({actual}) does not match the name on the URL ({name})"
         ))),
     }
 }

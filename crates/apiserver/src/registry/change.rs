@@ -16,11 +16,11 @@ use coracle_api::user::UserInfo;
 use coracle_store::KeyValue;
 use serde_json::Value;
 
-use crate::registry::fields::Managers;
+use crate::registry::fields::FieldTracking;
 use crate::registry::services::Reservation;
 use crate::registry::{Registry, strategy};
 use crate::request::{Call, Verb};
-use crate::resources::{InternalObject, Row, ServedObject, failure};
+use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, ObjectKey, Transaction, TxnOutcome};
 
 /// How often a write that lost a race is tried again before it is refused. Of all who write one object at once
@@ -87,7 +87,7 @@ impl From<Value> for UpdatedObject {
 /// Where and how a change is made.
 pub(super) struct UpdateTarget<'a> {
     /// The resource.
-    pub(super) row: &'a Arc<Row>,
+    pub(super) row: &'a Arc<ResourceRow>,
     /// The object.
     pub(super) key: &'a ObjectKey,
     /// Which part of it.
@@ -102,15 +102,15 @@ pub(super) struct UpdateTarget<'a> {
     pub(super) options: &'a Value,
     /// Whether the object is the client's own whole: one without resourceVersion is refused for
     /// kinds that demand one, and another uid is a precondition.
-    pub(super) demand_version: bool,
+    pub(super) is_replace: bool,
     /// Who finds out about the managers.
-    pub(super) managers: Managers<'a>,
+    pub(super) tracking: FieldTracking<'a>,
 }
 
 impl<'a> UpdateTarget<'a> {
     /// The part of an object that a client's call is about. `options` are the call's own.
-    pub(super) fn of_call(
-        row: &'a Arc<Row>,
+    pub(super) fn from_call(
+        row: &'a Arc<ResourceRow>,
         key: &'a ObjectKey,
         part: ObjectPart,
         call: &'a Call,
@@ -124,14 +124,14 @@ impl<'a> UpdateTarget<'a> {
             verb: call.info.verb,
             dry_run: call.dry_run,
             options,
-            demand_version: false,
-            managers: Managers::Track(&call.field_manager),
+            is_replace: false,
+            tracking: FieldTracking::Track(&call.field_manager),
         }
     }
 
     /// An object that the server itself changes, since a user asked for something else.
-    pub(super) fn of_server(
-        row: &'a Arc<Row>,
+    pub(super) fn for_server(
+        row: &'a Arc<ResourceRow>,
         key: &'a ObjectKey,
         user: &'a UserInfo,
         dry_run: bool,
@@ -144,8 +144,8 @@ impl<'a> UpdateTarget<'a> {
             verb: Verb::Update,
             dry_run,
             options: &Value::Null,
-            demand_version: false,
-            managers: Managers::Settled,
+            is_replace: false,
+            tracking: FieldTracking::Done,
         }
     }
 }
@@ -170,7 +170,7 @@ struct ExistingObject {
 /// What a change comes to.
 enum UpdateAction {
     /// Nothing differs.
-    Same,
+    Unchanged,
     /// This is to be stored.
     Write(InternalObject, Option<Reservation>),
     /// The object is released, and goes; this is its last state.
@@ -182,28 +182,28 @@ impl Registry {
     ///
     /// # Errors
     /// 404, 409 and whatever the change, admission and validation refuse.
-    pub(super) async fn change(
+    pub(super) async fn guaranteed_update(
         &self,
         target: &UpdateTarget<'_>,
-        change: &dyn ObjectUpdate,
+        update: &dyn ObjectUpdate,
     ) -> Result<UpdateResult, Status> {
-        let mut current = self.current(target).await?;
+        let mut current = self.read_existing(target).await?;
         for _ in 0..ATTEMPTS_MAX {
-            let revised = self.revise(target, change, &current).await;
-            let (revision, warnings) = match revised {
-                Ok((UpdateAction::Same, warnings)) if current.confirmed => {
+            let prepared = self.plan_update(target, update, &current).await;
+            let (revision, warnings) = match prepared {
+                Ok((UpdateAction::Unchanged, warnings)) if current.confirmed => {
                     return Ok(UpdateResult { body: current.body, warnings });
                 }
                 Err(status) if current.confirmed => return Err(status),
-                Ok((UpdateAction::Same, _)) | Err(_) => {
-                    current = self.confirm(target).await?;
+                Ok((UpdateAction::Unchanged, _)) | Err(_) => {
+                    current = self.read_from_store(target).await?;
                     continue;
                 }
                 Ok(other) => other,
             };
-            match self.carry_out(target, &current, revision).await? {
+            match self.commit_update(target, &current, revision).await? {
                 Ok(body) => return Ok(UpdateResult { body, warnings }),
-                Err(Some(found)) => current = self.stored(target, &found)?,
+                Err(Some(found)) => current = self.decode_existing(target, &found)?,
                 Err(None) => return Err(failure::object_not_found(target.row, target.key.name())),
             }
         }
@@ -211,7 +211,7 @@ impl Registry {
     }
 
     /// Writes a revision; `Err` inside with what is stored when somebody was faster.
-    async fn carry_out(
+    async fn commit_update(
         &self,
         target: &UpdateTarget<'_>,
         current: &ExistingObject,
@@ -219,26 +219,27 @@ impl Registry {
     ) -> Result<Result<Bytes, Option<KeyValue>>, Status> {
         let row = target.row;
         match revision {
-            UpdateAction::Same => Ok(Ok(current.body.clone())),
+            UpdateAction::Unchanged => Ok(Ok(current.body.clone())),
             UpdateAction::Write(value, reservation) => {
                 let stored = row.encode(&value)?;
                 let strategy = strategy::of(&row.stored).strategy;
                 let (old, key) = (&current.value.0, target.key.bytes());
                 let mut transaction = Transaction::default();
                 if let Some(reservation) = &reservation {
-                    reservation.extend(&mut transaction, &key);
+                    reservation.add_to(&mut transaction, &key);
                 }
-                let _turn = match self.charge(row, Some(old), Some(&value.0), &mut transaction).await {
-                    // What the cache shows may be past.
-                    Err(_) if !current.confirmed => {
-                        return Ok(Err(storage::get(&*self.0.storage.kv, key).await?));
-                    }
-                    turn => turn?,
-                };
+                let _quota_lock =
+                    match self.charge_quotas(row, Some(old), Some(&value.0), &mut transaction).await {
+                        // What the cache shows may be past.
+                        Err(_) if !current.confirmed => {
+                            return Ok(Err(storage::get(&*self.0.storage.kv, key).await?));
+                        }
+                        lock => lock?,
+                    };
                 if target.dry_run {
                     return Ok(Ok(stored.with_version(current.revision)));
                 }
-                strategy.extend(self, Some(old), Some(&value.0), &mut transaction)?;
+                strategy.extend_transaction(self, Some(old), Some(&value.0), &mut transaction)?;
                 let outcome = self.put(row, key, current.revision, &stored, transaction).await?;
                 if let Some(reservation) = &reservation
                     && outcome.is_conflict_elsewhere(current.revision)
@@ -252,7 +253,7 @@ impl Registry {
                             reservation.commit();
                         }
                         strategy.after_write(self, target.key, Some(&value.0)).await;
-                        self.0.written.put(row, target.key, revision, &stored, value);
+                        self.0.recent_writes.put(row, target.key, revision, &stored, value);
                         Ok(Ok(stored.with_version(revision)))
                     }
                 }
@@ -273,7 +274,7 @@ impl Registry {
     /// Deletes one object whose last change was `expected`, and frees what it had.
     pub(super) async fn remove(
         &self,
-        row: &Row,
+        row: &ResourceRow,
         key: &ObjectKey,
         expected: i64,
         last: &Value,
@@ -282,10 +283,10 @@ impl Registry {
         let mut transaction = Transaction::default();
         let reservation = strategy.reserve(self, Some(last), None, false).await?;
         if let Some(reservation) = &reservation {
-            reservation.extend(&mut transaction, &key.bytes());
+            reservation.add_to(&mut transaction, &key.bytes());
         }
-        strategy.extend(self, Some(last), None, &mut transaction)?;
-        let _turn = self.charge(row, Some(last), None, &mut transaction).await?;
+        strategy.extend_transaction(self, Some(last), None, &mut transaction)?;
+        let _quota_lock = self.charge_quotas(row, Some(last), None, &mut transaction).await?;
         let outcome = transaction.delete(&*self.0.storage.kv, key.bytes(), expected).await?;
         self.wait_until_cached(row, &outcome).await;
         if matches!(outcome, TxnOutcome::Committed(_)) {
@@ -298,11 +299,15 @@ impl Registry {
     }
 
     /// What the cache knows, or else the store.
-    async fn current(&self, target: &UpdateTarget<'_>) -> Result<ExistingObject, Status> {
-        if let Some(object) =
-            self.0.storage.caches.ready(target.row.stored.path()).and_then(|c| c.get(target.key.tail()))
+    async fn read_existing(&self, target: &UpdateTarget<'_>) -> Result<ExistingObject, Status> {
+        if let Some(object) = self
+            .0
+            .storage
+            .caches
+            .get_if_ready(target.row.stored.path())
+            .and_then(|c| c.get(target.key.tail()))
         {
-            let written = self.0.written.take(target.key, object.revision);
+            let written = self.0.recent_writes.take(target.key, object.revision);
             let value = written.map_or_else(|| target.row.decode_for_update(object.json()), Ok)?;
             return Ok(ExistingObject {
                 revision: object.revision,
@@ -311,19 +316,19 @@ impl Registry {
                 confirmed: false,
             });
         }
-        self.confirm(target).await
+        self.read_from_store(target).await
     }
 
     /// What the store holds.
-    async fn confirm(&self, target: &UpdateTarget<'_>) -> Result<ExistingObject, Status> {
+    async fn read_from_store(&self, target: &UpdateTarget<'_>) -> Result<ExistingObject, Status> {
         let found = storage::get(&*self.0.storage.kv, target.key.bytes()).await?;
         match found {
-            Some(kv) => self.stored(target, &kv),
+            Some(kv) => self.decode_existing(target, &kv),
             None => Err(failure::object_not_found(target.row, target.key.name())),
         }
     }
 
-    fn stored(&self, target: &UpdateTarget<'_>, kv: &KeyValue) -> Result<ExistingObject, Status> {
+    fn decode_existing(&self, target: &UpdateTarget<'_>, kv: &KeyValue) -> Result<ExistingObject, Status> {
         let (stored, _) = target.row.stored.decode(kv)?;
         let body = stored.with_version(kv.mod_revision);
         let value = target.row.decode_for_update(&body)?;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::registry::strategy::Strategy;
 use crate::registry::{Registry, Reply, options, render, selection};
 use crate::request::Call;
-use crate::resources::{Row, failure};
+use crate::resources::{ResourceRow, failure};
 
 /// Components of which one leads: their names, and those of their leases.
 const ELECTED: [(&str, &str); 2] =
@@ -24,10 +24,10 @@ const STORE: &str = "etcd-0";
 pub(super) struct ComponentStatusStrategy;
 
 impl Strategy for ComponentStatusStrategy {
-    fn answer<'a>(
+    fn handle_virtual<'a>(
         &self,
         registry: &'a Registry,
-        row: &'a Arc<Row>,
+        row: &'a Arc<ResourceRow>,
         _: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
@@ -37,7 +37,7 @@ impl Strategy for ComponentStatusStrategy {
 
 impl Registry {
     /// GET of all components, or of one.
-    pub(super) async fn components(&self, row: &Row, call: &Call) -> Result<Reply, Status> {
+    pub(super) async fn components(&self, row: &ResourceRow, call: &Call) -> Result<Reply, Status> {
         let shape = call.format.shape;
         if let Some(name) = call.info.name.as_deref() {
             let all = self.component_statuses().await;
@@ -45,9 +45,9 @@ impl Registry {
             let found = found.ok_or_else(|| failure::object_not_found(row, name))?;
             return render::virtual_object(row, found, shape);
         }
-        let asked = call.info.list_options()?;
-        options::check_list(&asked)?;
-        let selection = selection::of_options(row, None, None, &asked)?;
+        let list_options = call.info.list_options()?;
+        options::check_list(&list_options)?;
+        let selection = selection::from_options(row, None, None, &list_options)?;
         let mut all = self.component_statuses().await;
         all.retain(|one| selection.stored.matches_name(coracle_api::meta::name(one)));
         render::virtual_list(row, &all, shape)
@@ -58,11 +58,11 @@ impl Registry {
         for (name, lease) in ELECTED {
             let lease = self.0.lister.lookup("coordination.k8s.io", "leases", "kube-system", lease).await;
             let lease = lease.ok().flatten().and_then(|lease| lease.value());
-            let is_led = lease.is_some_and(|lease| is_held(&lease, Timestamp::now()));
-            all.push(component(name, (!is_led).then(|| "nobody leads".to_owned())));
+            let has_leader = lease.is_some_and(|lease| is_held(&lease, Timestamp::now()));
+            all.push(component(name, (!has_leader).then(|| "nobody leads".to_owned())));
         }
-        let trouble = self.0.storage.kv.status().await.err();
-        all.push(component(STORE, trouble.map(|error| error.to_string())));
+        let problem = self.0.storage.kv.status().await.err();
+        all.push(component(STORE, problem.map(|error| error.to_string())));
         all
     }
 }
@@ -70,13 +70,13 @@ impl Registry {
 /// Whether somebody has renewed a lease in time.
 fn is_held(lease: &Value, now: Timestamp) -> bool {
     let spec = &lease["spec"];
-    let lasts_s = spec["leaseDurationSeconds"].as_i64().unwrap_or_default();
+    let duration_s = spec["leaseDurationSeconds"].as_i64().unwrap_or_default();
     let renewed = spec["renewTime"].as_str().and_then(time::parse);
-    renewed.is_some_and(|renewed| now.as_second() - renewed.as_second() <= lasts_s)
+    renewed.is_some_and(|renewed| now.as_second() - renewed.as_second() <= duration_s)
 }
 
-fn component(name: &str, trouble: Option<String>) -> Value {
-    let condition = match trouble {
+fn component(name: &str, problem: Option<String>) -> Value {
+    let condition = match problem {
         None => json!({"type": "Healthy", "status": "True", "message": "ok"}),
         Some(error) => json!({"type": "Healthy", "status": "False", "error": error}),
     };

@@ -10,23 +10,23 @@ use serde_json::{Value, json};
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::change::ObjectPart;
-use crate::registry::fields::{self, Managers};
-use crate::registry::rights::Write;
+use crate::registry::fields::{self, FieldTracking};
+use crate::registry::rights::WriteRequest;
 use crate::registry::services::Reservation;
 use crate::registry::{Registry, Reply, bodies, custom, metadata, render, strategy};
 use crate::request::Call;
-use crate::resources::{InternalObject, Row, ServedObject, failure};
+use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, StorageError, Stored, Transaction, TxnOutcome};
 
 /// How often a generated name that is taken is generated anew.
 const NAME_ATTEMPTS_MAX: usize = 8;
 /// How often a creation tries again when another master just took the addresses and ports of a
 /// Service, or changed what is left of a quota.
-const CONTESTS_MAX: usize = 8;
+const CONFLICT_RETRIES_MAX: usize = 8;
 
 impl Registry {
     /// POST of an object to its collection.
-    pub(super) async fn create(&self, row: &Arc<Row>, call: &Call) -> Result<Reply, Status> {
+    pub(super) async fn create(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let namespace = match (row.resource.is_namespaced(), call.info.namespace.as_deref()) {
             (true, Some(namespace)) => namespace,
             (false, None) => "",
@@ -34,7 +34,7 @@ impl Registry {
             (false, Some(_)) => return Err(failure::resource_not_found()),
         };
         let decoded = bodies::object(row, call)?;
-        let managers = Managers::Track(&call.field_manager);
+        let managers = FieldTracking::Track(&call.field_manager);
         let (body, mut warnings) =
             self.create_object(row, call, namespace, ServedObject(decoded.value), managers).await?;
         let mut all = decoded.warnings;
@@ -45,19 +45,19 @@ impl Registry {
     /// Stores a decoded object; answers its JSON and warnings.
     pub(super) async fn create_object(
         &self,
-        row: &Arc<Row>,
+        row: &Arc<ResourceRow>,
         call: &Call,
         namespace: &str,
         mut object: ServedObject,
-        managers: Managers<'_>,
+        managers: FieldTracking<'_>,
     ) -> Result<(bytes::Bytes, Vec<String>), Status> {
         if row.custom.as_ref().is_some_and(|custom| custom.terminating) {
-            let why = "create not allowed while custom resource definition is terminating";
+            let message = "create not allowed while custom resource definition is terminating";
             return Err(Status::forbidden(
                 &row.resource.group,
                 &row.resource.plural,
                 meta::name(&object),
-                why,
+                message,
             ));
         }
         bodies::ensure_namespace(&mut object, namespace)?;
@@ -72,10 +72,10 @@ impl Registry {
         let mut attempts = if generated { NAME_ATTEMPTS_MAX } else { 1 };
         let strategy = strategy::of(&row.stored).strategy;
         let may_conflict = strategy.may_conflict() || self.has_quotas(namespace).await?;
-        let mut contests = if may_conflict { CONTESTS_MAX } else { 0 };
+        let mut retries = if may_conflict { CONFLICT_RETRIES_MAX } else { 0 };
         loop {
-            let again = generated || contests > 0;
-            let candidate = if again { object.clone() } else { std::mem::take(&mut object) };
+            let may_retry = generated || retries > 0;
+            let candidate = if may_retry { object.clone() } else { std::mem::take(&mut object) };
             let name = generated.then(|| storage::generated_name(&prefix));
             attempts -= 1;
             let (candidate, warnings, reservation) =
@@ -83,13 +83,15 @@ impl Registry {
             let name = meta::name(&candidate).to_owned();
             match self.store_new(row, call, namespace, candidate, reservation).await? {
                 CreateOutcome::Stored(body) => return Ok((body, warnings)),
-                CreateOutcome::Contested if contests > 0 => {
-                    contests -= 1;
+                CreateOutcome::Conflict if retries > 0 => {
+                    retries -= 1;
                     attempts += 1;
                 }
-                CreateOutcome::Contested => return Err(failure::allocation_conflict()),
-                CreateOutcome::Taken(_) if attempts > 0 => {}
-                CreateOutcome::Taken(existing) => return Err(taken(row, &name, existing.as_ref())),
+                CreateOutcome::Conflict => return Err(failure::allocation_conflict()),
+                CreateOutcome::AlreadyExists(_) if attempts > 0 => {}
+                CreateOutcome::AlreadyExists(existing) => {
+                    return Err(already_exists(row, &name, existing.as_ref()));
+                }
             }
         }
     }
@@ -99,17 +101,17 @@ impl Registry {
     /// know it yet.
     async fn admit_new(
         &self,
-        row: &Arc<Row>,
+        row: &Arc<ResourceRow>,
         call: &Call,
         namespace: &str,
         (object, generated): (ServedObject, Option<String>),
-        managers: Managers<'_>,
+        managers: FieldTracking<'_>,
     ) -> Result<(InternalObject, Vec<String>, Option<Reservation>), Status> {
         let schema = row.internal_schema()?;
         let mut object = row.to_internal(object)?;
         defaults::apply(&mut object, schema);
         row.rules.default(&mut object);
-        if let Managers::Track(manager) = managers {
+        if let FieldTracking::Track(manager) = managers {
             fields::track(row, &fields::writer(row, manager, ""), None, &mut object)?;
         }
         let managers = fields::take(&mut object);
@@ -121,13 +123,13 @@ impl Registry {
             subresource: "",
             namespace,
             name: &given,
-            prefix: &prefix,
+            generate_name: &prefix,
             user: &call.user,
             dry_run: call.dry_run,
             options: &options,
-            managers: &managers,
+            managed_fields: &managers,
             old: None,
-            notes: AdmissionOutput::default(),
+            output: AdmissionOutput::default(),
         };
         self.0.admission.admit(&attributes, &mut object).await?;
         if let Some(generated) = generated.filter(|_| meta::name(&object).is_empty()) {
@@ -138,18 +140,18 @@ impl Registry {
             attributes.name = &name;
         }
         kinds::create(row.rules, schema, &mut object);
-        metadata::begin(&mut object, namespace, crate::clock::now());
-        row.rules.identify(&mut object);
+        metadata::init_system_fields(&mut object, namespace, crate::clock::now());
+        row.rules.derive_from_identity(&mut object);
         if row.is_custom() {
             custom::prepare_create(row, &mut object);
         }
         let strategy = strategy::of(&row.stored).strategy;
         strategy.prepare_for_create(&mut object, &call.user);
-        let mut warnings = repeated_owners(&mut object);
+        let mut warnings = dedup_owner_references(&mut object);
         let reservation = strategy.reserve(self, None, Some(&mut object.0), call.dry_run).await?;
         let mut errors = kinds::validate_create(row.rules, &row.resource, &object);
-        errors.extend(row.value_errors(&object, None, &mut warnings)?);
-        let write = Write {
+        errors.extend(row.validate_custom(&object, None, &mut warnings)?);
+        let write = WriteRequest {
             row,
             part: ObjectPart::Object,
             verb: call.info.verb,
@@ -158,16 +160,16 @@ impl Registry {
             new: &object,
             old: None,
         };
-        errors = self.with_rights(&write, errors).await?;
+        errors = self.authorize_fields(&write, errors).await?;
         if !errors.is_empty() {
             return Err(Status::invalid(&row.stored.group, &row.stored.kind, &name, errors));
         }
         // The client is told of what it left out itself.
-        let told = row.rules.warnings(&object);
-        row.rules.complete(&mut object);
+        let kind_warnings = row.rules.warnings(&object);
+        row.rules.finish_create(&mut object);
         self.0.admission.validate(&attributes, &object).await?;
-        warnings.extend(attributes.notes.into_warnings());
-        warnings.extend(told);
+        warnings.extend(attributes.output.into_warnings());
+        warnings.extend(kind_warnings);
         warnings.extend(strategy.warnings(&object));
         if row.is_custom() {
             // The client's status is gone; its defaults are there whenever the object is read.
@@ -180,7 +182,7 @@ impl Registry {
     /// Writes a new object down, with what it reserved.
     async fn store_new(
         &self,
-        row: &Arc<Row>,
+        row: &Arc<ResourceRow>,
         call: &Call,
         namespace: &str,
         object: InternalObject,
@@ -191,38 +193,38 @@ impl Registry {
         let strategy = strategy::of(&row.stored).strategy;
         let mut transaction = Transaction::default();
         if let Some(reservation) = &reservation {
-            reservation.extend(&mut transaction, &key.bytes());
+            reservation.add_to(&mut transaction, &key.bytes());
         }
-        let turn = self.charge(row, None, Some(&object.0), &mut transaction).await?;
+        let quota_lock = self.charge_quotas(row, None, Some(&object.0), &mut transaction).await?;
         if call.dry_run {
             let found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
             return Ok(match found {
                 None => CreateOutcome::Stored(without_version(&stored)),
-                Some(kv) => CreateOutcome::Taken(
+                Some(kv) => CreateOutcome::AlreadyExists(
                     row.stored.decode(&kv).ok().and_then(|(stored, _)| stored.value().ok()),
                 ),
             });
         }
-        strategy.extend(self, None, Some(&object.0), &mut transaction)?;
+        strategy.extend_transaction(self, None, Some(&object.0), &mut transaction)?;
         match self.put(row, key.bytes(), 0, &stored, transaction).await? {
             TxnOutcome::Committed(revision) => {
                 if let Some(reservation) = reservation {
                     reservation.commit();
                 }
                 strategy.after_write(self, &key, Some(&object.0)).await;
-                self.0.written.put(row, &key, revision, &stored, object);
+                self.0.recent_writes.put(row, &key, revision, &stored, object);
                 Ok(CreateOutcome::Stored(stored.with_version(revision)))
             }
             TxnOutcome::Conflict(None) if let Some(reservation) = &reservation => {
                 reservation.refresh(&*self.0.storage.kv).await?;
-                Ok(CreateOutcome::Contested)
+                Ok(CreateOutcome::Conflict)
             }
-            TxnOutcome::Conflict(None) if turn.is_some() => Ok(CreateOutcome::Contested),
+            TxnOutcome::Conflict(None) if quota_lock.is_some() => Ok(CreateOutcome::Conflict),
             TxnOutcome::Conflict(found) => {
                 let existing = found
                     .and_then(|kv| row.stored.decode(&kv).ok())
                     .and_then(|(stored, _)| stored.value().ok());
-                Ok(CreateOutcome::Taken(existing))
+                Ok(CreateOutcome::AlreadyExists(existing))
             }
         }
     }
@@ -231,7 +233,7 @@ impl Registry {
     /// time to live gets a lease.
     pub(super) async fn put(
         &self,
-        row: &Row,
+        row: &ResourceRow,
         key: bytes::Bytes,
         expected: i64,
         stored: &Stored,
@@ -260,9 +262,9 @@ enum CreateOutcome {
     /// It is there; its JSON.
     Stored(bytes::Bytes),
     /// The name is taken, by this.
-    Taken(Option<Value>),
+    AlreadyExists(Option<Value>),
     /// Another master allocated one of its addresses or ports first.
-    Contested,
+    Conflict,
 }
 
 /// The JSON of what would be stored: a dry run has no resourceVersion to show.
@@ -270,7 +272,7 @@ fn without_version(stored: &Stored) -> bytes::Bytes {
     stored.json.clone()
 }
 
-fn taken(row: &Row, name: &str, existing: Option<&Value>) -> Status {
+fn already_exists(row: &ResourceRow, name: &str, existing: Option<&Value>) -> Status {
     let mut status = Status::already_exists(&row.resource.group, &row.resource.plural, name);
     if existing.is_some_and(meta::is_deleting) {
         status.message = format!("object is being deleted: {}", status.message);
@@ -279,7 +281,7 @@ fn taken(row: &Row, name: &str, existing: Option<&Value>) -> Status {
 }
 
 /// Drops owner references that repeat one before them; answers a warning when there were.
-pub(super) fn repeated_owners(object: &mut Value) -> Vec<String> {
+pub(super) fn dedup_owner_references(object: &mut Value) -> Vec<String> {
     let owners = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("ownerReferences"));
     let Some(owners) = owners.and_then(Value::as_array_mut) else { return Vec::new() };
     let mut seen = HashSet::new();

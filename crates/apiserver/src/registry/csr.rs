@@ -18,7 +18,7 @@ impl Strategy for CertificateSigningRequestStrategy {
 
     fn prepare_for_update(&self, part: ObjectPart, new: &mut Value, old: &Value) {
         match part {
-            ObjectPart::Status => stamp(new, old),
+            ObjectPart::Status => set_condition_times(new, old),
             ObjectPart::Approval => prepare_approval(new, old),
             _ => {}
         }
@@ -46,7 +46,7 @@ fn record_requester(request: &mut Value, user: &UserInfo) {
 /// Leaves of a write of the approval its conditions and its metadata; new conditions get
 /// their times.
 fn prepare_approval(new: &mut Value, old: &Value) {
-    let wanted = conditions(new).to_vec();
+    let requested = conditions(new).to_vec();
     let metadata = new.get("metadata").cloned();
     let mut kept = old.clone();
     if let Some(metadata) = metadata {
@@ -56,19 +56,19 @@ fn prepare_approval(new: &mut Value, old: &Value) {
         kept["status"] = json!({});
     }
     if let Some(status) = kept["status"].as_object_mut() {
-        if wanted.is_empty() {
+        if requested.is_empty() {
             status.remove("conditions");
         } else {
-            status.insert("conditions".to_owned(), Value::Array(wanted));
+            status.insert("conditions".to_owned(), Value::Array(requested));
         }
     }
     *new = kept;
-    stamp(new, old);
+    set_condition_times(new, old);
 }
 
 /// Gives conditions that have none their times. When a condition last changed its status is known
 /// from the one before.
-fn stamp(new: &mut Value, old: &Value) {
+fn set_condition_times(new: &mut Value, old: &Value) {
     let now = time::seconds(crate::clock::now());
     let conditions = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {

@@ -20,12 +20,12 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::registry::conditions::set_condition;
-use crate::registry::delete::Step;
+use crate::registry::delete::DeleteAction;
 use crate::registry::options::DeleteOptions;
 use crate::registry::strategy::Strategy;
 use crate::registry::{Registry, StartError, fields};
-use crate::request::{MANAGER, own_identity};
-use crate::resources::{ResourceIndex, Row};
+use crate::request::{MANAGER, loopback_user};
+use crate::resources::{ResourceIndex, ResourceRow};
 use crate::storage::{self, Codec as _, KeyScope, ObjectKey, StorageError, Transaction, TxnOutcome};
 use definition::rows_of;
 
@@ -35,13 +35,13 @@ mod definition;
 const GROUP: &str = "apiextensions.k8s.io";
 const PLURAL: &str = "customresourcedefinitions";
 /// Holds a definition until its objects are gone.
-const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 /// How often the objects of a deleted definition are looked for until none is left.
 const CLEANUP_ATTEMPTS_MAX: u32 = 3_600;
 /// The pause in between, in milliseconds: objects with finalizers take their time.
-const CLEANUP_PAUSE_MS: u64 = 500;
+const CLEANUP_DELAY_MS: u64 = 500;
 /// How long a lost watch of the definitions rests before it is opened again.
-const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often writing the status of a definition is tried when others write it too.
 const STATUS_ATTEMPTS_MAX: usize = 10;
 
@@ -54,18 +54,18 @@ impl Strategy for DefinitionStrategy {
     }
 
     /// First its objects go.
-    fn begin_delete(&self, definition: &mut Value, now: Timestamp) -> Option<Step> {
+    fn begin_delete(&self, definition: &mut Value, now: Timestamp) -> Option<DeleteAction> {
         if meta::is_deleting(definition) {
             return None;
         }
         hold_for_cleanup(definition, now);
         meta::set(definition, "deletionTimestamp", time::seconds(now));
-        Some(Step::Mark(definition.take()))
+        Some(DeleteAction::Mark(definition.take()))
     }
 }
 
 /// Brings a new custom object into the form that is stored.
-pub(super) fn prepare_create(row: &Row, object: &mut Value) {
+pub(super) fn prepare_create(row: &ResourceRow, object: &mut Value) {
     if row.has_status()
         && let Some(object) = object.as_object_mut()
     {
@@ -75,17 +75,17 @@ pub(super) fn prepare_create(row: &Row, object: &mut Value) {
 }
 
 /// Keeps the status, where it is a part of its own, and counts changes.
-pub(super) fn prepare_update(row: &Row, new: &mut Value, old: &Value) {
+pub(super) fn prepare_update(row: &ResourceRow, new: &mut Value, old: &Value) {
     if row.has_status() {
-        keep(new, old, "status");
+        preserve_field(new, old, "status");
     }
-    if counted(new).ne(counted(old)) {
+    if generation_fields(new).ne(generation_fields(old)) {
         meta::set(new, "generation", meta::generation(old) + 1);
     }
 }
 
 /// The members of an object whose changes count.
-fn counted(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+fn generation_fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten().filter(|(name, _)| *name != "metadata")
 }
 
@@ -101,7 +101,7 @@ pub(super) fn prepare_status(new: &mut Value, old: &Value) {
     }
 }
 
-fn keep(new: &mut Value, old: &Value, key: &str) {
+fn preserve_field(new: &mut Value, old: &Value, key: &str) {
     let Some(new) = new.as_object_mut() else { return };
     match old.get(key) {
         Some(value) => new.insert(key.to_owned(), value.clone()),
@@ -113,8 +113,8 @@ fn keep(new: &mut Value, old: &Value, key: &str) {
 fn hold_for_cleanup(definition: &mut Value, now: Timestamp) {
     let mut finalizers: Vec<String> = meta::finalizers(definition).into_iter().map(str::to_owned).collect();
     // The second deletion of a definition that nobody cleans up any more must not hang.
-    if !meta::is_deleting(definition) && !finalizers.iter().any(|f| f == CLEANUP) {
-        finalizers.push(CLEANUP.to_owned());
+    if !meta::is_deleting(definition) && !finalizers.iter().any(|f| f == CLEANUP_FINALIZER) {
+        finalizers.push(CLEANUP_FINALIZER.to_owned());
         meta::set(definition, "finalizers", json!(finalizers));
     }
     let message = "CustomResource deletion is in progress";
@@ -145,22 +145,22 @@ impl Registry {
     pub(super) async fn load_custom_resources(&self, shutdown: CancellationToken) -> Result<(), StartError> {
         let index = self.resources();
         let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(()) };
-        let cache = self.0.storage.caches.kind(&row.stored).await;
+        let cache = self.0.storage.caches.get_or_load(&row.stored).await;
         let cache =
             cache.map_err(|source| StartError::Store { what: "CustomResourceDefinitions", source })?;
-        let (mut rows, mut open) = (Vec::new(), Vec::new());
+        let (mut rows, mut pending) = (Vec::new(), Vec::new());
         for object in cache.snapshot(&KeyScope::All, None).objects {
-            match object.value().filter(|definition| is_in_effect(definition, &index)) {
+            match object.value().filter(|definition| is_synced(definition, &index)) {
                 Some(definition) => {
                     rows.extend(rows_of(&definition, false, &self.0.encryption, &self.0.outbound));
-                    self.0.definitions.lock().insert(object.name().to_owned(), object.revision);
+                    self.0.synced_crds.lock().insert(object.name().to_owned(), object.revision);
                 }
-                None => open.push(object),
+                None => pending.push(object),
             }
         }
-        self.0.index.store(Arc::new(index.with_more(rows)));
+        self.0.index.store(Arc::new(index.with_rows(rows)));
         self.0.index_changes.send_replace(());
-        for object in open {
+        for object in pending {
             self.definition_changed(object.name()).await;
         }
         let registry = self.clone();
@@ -170,33 +170,33 @@ impl Registry {
                 // The store is closed right after, which is no failure to log.
                 biased;
                 () = shutdown.cancelled() => {}
-                () = registry.follow_definitions(&prefix) => {}
+                () = registry.watch_crds(&prefix) => {}
             }
         });
         Ok(())
     }
 
     /// Puts into effect what other masters write, for ever.
-    async fn follow_definitions(&self, prefix: &str) {
+    async fn watch_crds(&self, prefix: &str) {
         loop {
             let mut changes =
                 match self.0.storage.kv.watch(WatchRequest::new(KeyRange::prefix(prefix.to_owned()))).await {
                     Ok(changes) => changes,
                     Err(error) => {
                         tracing::warn!(%error, "custom resource definitions cannot be watched; trying again");
-                        tokio::time::sleep(FOLLOW_PAUSE).await;
+                        tokio::time::sleep(WATCH_RETRY_DELAY).await;
                         continue;
                     }
                 };
             // What happened while nobody watched.
-            self.settle_all(prefix).await;
+            self.sync_all_crds(prefix).await;
             while let Some(Ok(message)) = changes.recv().await {
                 let WatchMessage::Events { revision, events } = message else { continue };
                 for event in events {
                     let name =
                         std::str::from_utf8(&event.kv.key).ok().and_then(|key| key.strip_prefix(prefix));
                     if let Some(name) = name {
-                        self.catch_up(name, revision).await;
+                        self.sync_crd_if_stale(name, revision).await;
                     }
                 }
             }
@@ -208,21 +208,21 @@ impl Registry {
     pub(crate) async fn catch_up_definitions(&self) {
         let index = self.resources();
         if let Some(row) = index.find(GROUP, "v1", PLURAL) {
-            self.settle_all(row.stored.prefix()).await;
+            self.sync_all_crds(row.stored.prefix()).await;
         }
     }
 
     /// Settles every definition that is stored, and those that are gone but still served.
-    async fn settle_all(&self, prefix: &str) {
+    async fn sync_all_crds(&self, prefix: &str) {
         let request =
             RangeRequest { keys_only: true, ..RangeRequest::new(KeyRange::prefix(prefix.to_owned())) };
         let Ok(stored) = self.0.storage.kv.range(request).await else { return };
-        let mut gone: BTreeSet<String> = self.0.definitions.lock().keys().cloned().collect();
+        let mut gone: BTreeSet<String> = self.0.synced_crds.lock().keys().cloned().collect();
         for kv in stored.kvs {
             let name = std::str::from_utf8(&kv.key).ok().and_then(|key| key.strip_prefix(prefix));
             let Some(name) = name else { continue };
             gone.remove(name);
-            self.catch_up(name, kv.mod_revision).await;
+            self.sync_crd_if_stale(name, kv.mod_revision).await;
         }
         for name in gone {
             self.definition_changed(&name).await;
@@ -230,42 +230,42 @@ impl Registry {
     }
 
     /// Puts a definition into effect unless this server already has done so since `revision`.
-    async fn catch_up(&self, name: &str, revision: i64) {
-        let _one_at_a_time = self.0.crd_writes.lock().await;
-        let settled = self.0.definitions.lock().get(name).copied();
-        if settled.is_none_or(|settled| settled < revision) {
-            self.settle_group(name).await;
+    async fn sync_crd_if_stale(&self, name: &str, revision: i64) {
+        let _guard = self.0.crd_writes.lock().await;
+        let synced = self.0.synced_crds.lock().get(name).copied();
+        if synced.is_none_or(|synced| synced < revision) {
+            self.sync_crd_group(name).await;
         }
     }
 
     /// Brings index, conditions and clean-up in line with a definition that was written or
     /// deleted. Failures are logged: the next write or start does it again.
     async fn definition_changed(&self, name: &str) {
-        let _one_at_a_time = self.0.crd_writes.lock().await;
+        let _guard = self.0.crd_writes.lock().await;
         // Boxed, since writes of all kinds would have to have room for it.
-        Box::pin(self.settle_group(name)).await;
+        Box::pin(self.sync_crd_group(name)).await;
     }
 
     /// Settles a definition, and then those that may wait for names which it has freed.
-    async fn settle_group(&self, name: &str) {
-        self.settle(name).await;
-        for other in self.waiting(name) {
-            self.settle(&other).await;
+    async fn sync_crd_group(&self, name: &str) {
+        self.sync_crd(name).await;
+        for other in self.unserved_siblings(name) {
+            self.sync_crd(&other).await;
         }
     }
 
     /// The other definitions of the same group that nothing is served of.
-    fn waiting(&self, name: &str) -> BTreeSet<String> {
+    fn unserved_siblings(&self, name: &str) -> BTreeSet<String> {
         let group = |name: &str| name.split_once('.').map(|(_, group)| group.to_owned());
         let (index, own) = (self.resources(), group(name));
-        let definitions = self.0.definitions.lock();
+        let definitions = self.0.synced_crds.lock();
         let others = definitions.keys().filter(|other| *other != name && group(other) == own);
-        others.filter(|other| index.of_definition(other).next().is_none()).cloned().collect()
+        others.filter(|other| index.crd_rows(other).next().is_none()).cloned().collect()
     }
 
-    async fn settle(&self, name: &str) {
+    async fn sync_crd(&self, name: &str) {
         for _ in 0..STATUS_ATTEMPTS_MAX {
-            match self.settle_definition(name).await {
+            match self.try_sync_crd(name).await {
                 Ok(true) => return,
                 Ok(false) => {}
                 // The server is stopping.
@@ -280,14 +280,14 @@ impl Registry {
     }
 
     /// One attempt; false when somebody else wrote the definition meanwhile.
-    async fn settle_definition(&self, name: &str) -> Result<bool, StorageError> {
+    async fn try_sync_crd(&self, name: &str) -> Result<bool, StorageError> {
         let index = self.resources();
         let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(true) };
         let Ok(key) = row.key("", name) else { return Ok(true) };
         let stored = storage::get(&*self.0.storage.kv, key.bytes()).await?;
         match &stored {
-            Some(kv) => drop(self.0.definitions.lock().insert(name.to_owned(), kv.mod_revision)),
-            None => drop(self.0.definitions.lock().remove(name)),
+            Some(kv) => drop(self.0.synced_crds.lock().insert(name.to_owned(), kv.mod_revision)),
+            None => drop(self.0.synced_crds.lock().remove(name)),
         }
         let Some((kv, mut definition)) =
             stored.and_then(|kv| Some((kv.mod_revision, row.stored.decode(&kv).ok()?.0.value().ok()?)))
@@ -302,19 +302,19 @@ impl Registry {
             return Ok(true);
         }
         let before = without_versions(&definition);
-        let mut settled = before.clone();
-        let is_established = accept_names(&mut settled, &index, crate::clock::now());
-        if settled != before {
+        let mut synced = before.clone();
+        let is_established = accept_names(&mut synced, &index, crate::clock::now());
+        if synced != before {
             if let Ok(schema) = row.schema.get() {
-                managed::update(Some(&before), &mut settled, schema, &fields::writer(row, MANAGER, "status"));
+                managed::update(Some(&before), &mut synced, schema, &fields::writer(row, MANAGER, "status"));
             }
-            definition["metadata"] = settled["metadata"].take();
-            definition["status"] = settled["status"].take();
+            definition["metadata"] = synced["metadata"].take();
+            definition["status"] = synced["status"].take();
             let value = row.stored.seal(&key.bytes(), &row.stored.encode(&definition));
             let value = value.map_err(|_| StorageError::Store(coracle_store::Error::RequestTooLarge))?;
             match storage::put(&*self.0.storage.kv, key.bytes(), kv, value).await? {
                 TxnOutcome::Committed(revision) => {
-                    self.0.definitions.lock().insert(name.to_owned(), revision);
+                    self.0.synced_crds.lock().insert(name.to_owned(), revision);
                 }
                 TxnOutcome::Conflict(_) => return Ok(false),
             }
@@ -332,15 +332,15 @@ impl Registry {
 
     /// Puts rows in the place of those that a definition had. Caches whose schema changed
     /// start afresh.
-    fn replace_rows(&self, definition: &str, rows: Vec<Arc<Row>>) {
+    fn replace_rows(&self, definition: &str, rows: Vec<Arc<ResourceRow>>) {
         let index = self.resources();
-        for old in index.of_definition(definition) {
+        for old in index.crd_rows(definition) {
             let same = rows.iter().any(|new| new.stored.is_same(&old.stored));
             if !same {
-                self.0.storage.caches.forget(old.stored.path());
+                self.0.storage.caches.invalidate(old.stored.path());
             }
         }
-        if rows.is_empty() && index.of_definition(definition).next().is_none() {
+        if rows.is_empty() && index.crd_rows(definition).next().is_none() {
             return;
         }
         self.0.index.store(Arc::new(index.with_definition(definition, rows)));
@@ -358,7 +358,7 @@ impl Registry {
                         tracing::warn!(definition, error = %status, "clean-up of a custom resource")
                     }
                 }
-                tokio::time::sleep(Duration::from_millis(CLEANUP_PAUSE_MS)).await;
+                tokio::time::sleep(Duration::from_millis(CLEANUP_DELAY_MS)).await;
             }
         })
     }
@@ -367,16 +367,16 @@ impl Registry {
     /// answered.
     async fn clean_up_once(&self, definition: &str) -> Result<bool, Status> {
         let index = self.resources();
-        let row = index.of_definition(definition).find(|row| row.is_storage_version()).cloned();
+        let row = index.crd_rows(definition).find(|row| row.is_storage_version()).cloned();
         if let Some(row) = row {
             for _ in 0..2 {
-                let objects = self.0.lister.newest(&row, KeyScope::All).await?;
+                let objects = self.0.lister.list_latest(&row, KeyScope::All).await?;
                 if objects.is_empty() {
-                    return self.release_definition(definition).await;
+                    return self.finalize_crd(definition).await;
                 }
                 for object in objects {
                     let key = row.key(object.namespace(), object.name())?;
-                    match self.delete_object(&row, &key, &own_identity(), &DeleteOptions::default()).await {
+                    match self.delete_object(&row, &key, &loopback_user(), &DeleteOptions::default()).await {
                         Err(status) if status.code != 404 => return Err(status),
                         _ => {}
                     }
@@ -384,11 +384,11 @@ impl Registry {
             }
             return Ok(false);
         }
-        self.release_definition(definition).await
+        self.finalize_crd(definition).await
     }
 
     /// Takes the clean-up finalizer off, and the definition away when it was the last.
-    async fn release_definition(&self, name: &str) -> Result<bool, Status> {
+    async fn finalize_crd(&self, name: &str) -> Result<bool, Status> {
         let index = self.resources();
         let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(true) };
         let key = row.key("", name)?;
@@ -401,8 +401,11 @@ impl Registry {
         if !meta::is_deleting(&definition) {
             return Ok(true);
         }
-        let left: Vec<String> =
-            meta::finalizers(&definition).into_iter().filter(|f| *f != CLEANUP).map(str::to_owned).collect();
+        let left: Vec<String> = meta::finalizers(&definition)
+            .into_iter()
+            .filter(|f| *f != CLEANUP_FINALIZER)
+            .map(str::to_owned)
+            .collect();
         let gone = left.is_empty();
         meta::set(&mut definition, "finalizers", if gone { Value::Null } else { json!(left) });
         let outcome = if gone {
@@ -413,7 +416,7 @@ impl Registry {
         };
         let done = matches!(outcome?, TxnOutcome::Committed(_));
         if done {
-            let _one_at_a_time = self.0.crd_writes.lock().await;
+            let _guard = self.0.crd_writes.lock().await;
             self.replace_rows(name, Vec::new());
         }
         Ok(done)
@@ -422,11 +425,11 @@ impl Registry {
 
 /// Whether a stored definition is served as it is: nothing about its names, its status or its end is
 /// left to do.
-fn is_in_effect(definition: &Value, builtin: &ResourceIndex) -> bool {
-    let mut settled = without_versions(definition);
+fn is_synced(definition: &Value, builtin: &ResourceIndex) -> bool {
+    let mut synced = without_versions(definition);
     !meta::is_deleting(definition)
-        && accept_names(&mut settled, builtin, crate::clock::now())
-        && settled["status"] == definition["status"]
+        && accept_names(&mut synced, builtin, crate::clock::now())
+        && synced["status"] == definition["status"]
 }
 
 /// A copy of what [`accept_names`] reads and writes. The versions' schemas take megabytes as values.
@@ -444,31 +447,31 @@ fn without_versions(definition: &Value) -> Value {
 fn accept_names(definition: &mut Value, index: &ResourceIndex, now: Timestamp) -> bool {
     let name = meta::name(definition).to_owned();
     let group = definition.pointer("/spec/group").and_then(Value::as_str).unwrap_or_default().to_owned();
-    let others: Vec<&Arc<Row>> = index
+    let others: Vec<&Arc<ResourceRow>> = index
         .rows()
         .filter(|row| {
             row.resource.group == group && row.custom.as_ref().is_none_or(|custom| custom.definition != name)
         })
         .collect();
-    let resource_taken = |wanted: &str| {
+    let resource_taken = |requested: &str| {
         others.iter().any(|row| {
             let row = &row.resource;
-            row.plural == wanted
-                || row.singular == wanted
-                || row.short_names.iter().any(|short| short == wanted)
+            row.plural == requested
+                || row.singular == requested
+                || row.short_names.iter().any(|short| short == requested)
         })
     };
-    let kind_taken = |wanted: &str| {
-        others.iter().any(|row| row.resource.kind == wanted || row.resource.list_kind == wanted)
+    let kind_taken = |requested: &str| {
+        others.iter().any(|row| row.resource.kind == requested || row.resource.list_kind == requested)
     };
     let names = definition.pointer("/spec/names").cloned().unwrap_or_else(|| json!({}));
     let mut accepted = json!({"plural": "", "kind": ""});
-    let mut refusal: Option<(&str, String)> = None;
+    let mut conflict: Option<(&str, String)> = None;
     for (key, reason) in [("plural", "PluralConflict"), ("singular", "SingularConflict")] {
         match text(&names, key) {
             "" => {}
-            wanted if resource_taken(wanted) => refusal = Some((reason, wanted.to_owned())),
-            wanted => accepted[key] = json!(wanted),
+            requested if resource_taken(requested) => conflict = Some((reason, requested.to_owned())),
+            requested => accepted[key] = json!(requested),
         }
     }
     let shorts: Vec<&str> = names
@@ -479,41 +482,41 @@ fn accept_names(definition: &mut Value, index: &ResourceIndex, now: Timestamp) -
         .filter_map(Value::as_str)
         .collect();
     match shorts.iter().find(|short| resource_taken(short)) {
-        Some(short) => refusal = Some(("ShortNamesConflict", (*short).to_owned())),
+        Some(short) => conflict = Some(("ShortNamesConflict", (*short).to_owned())),
         None if !shorts.is_empty() => accepted["shortNames"] = json!(shorts),
         None => {}
     }
     for (key, reason) in [("kind", "KindConflict"), ("listKind", "ListKindConflict")] {
         match text(&names, key) {
             "" => {}
-            wanted if kind_taken(wanted) => refusal = Some((reason, wanted.to_owned())),
-            wanted => accepted[key] = json!(wanted),
+            requested if kind_taken(requested) => conflict = Some((reason, requested.to_owned())),
+            requested => accepted[key] = json!(requested),
         }
     }
     if let Some(categories) = names.get("categories") {
         accepted["categories"] = categories.clone();
     }
-    let was = condition(definition, "Established") == Some("True");
-    let established = refusal.is_none() || was;
+    let was_established = condition(definition, "Established") == Some("True");
+    let established = conflict.is_none() || was_established;
     let approval = kinds::api_approval(definition);
     definition["status"]["acceptedNames"] = accepted;
-    let mut tell = |kind: &str, value: &str, reason: &str, message: &str| {
+    let mut set = |kind: &str, value: &str, reason: &str, message: &str| {
         let condition = json!({"type": kind, "status": value, "reason": reason, "message": message});
         set_condition(definition, condition, now);
     };
-    match refusal {
-        None => tell("NamesAccepted", "True", "NoConflicts", "no conflicts found"),
+    match conflict {
+        None => set("NamesAccepted", "True", "NoConflicts", "no conflicts found"),
         Some((reason, taken)) => {
-            tell("NamesAccepted", "False", reason, &format!("{taken:?} is already in use"));
+            set("NamesAccepted", "False", reason, &format!("{taken:?} is already in use"));
         }
     }
     if established {
-        tell("Established", "True", "InitialNamesAccepted", "the initial names have been accepted");
+        set("Established", "True", "InitialNamesAccepted", "the initial names have been accepted");
     } else {
-        tell("Established", "False", "NotAccepted", "not all names are accepted");
+        set("Established", "False", "NotAccepted", "not all names are accepted");
     }
     if let Some((value, reason, message)) = approval {
-        tell("KubernetesAPIApprovalPolicyConformant", value, reason, &message);
+        set("KubernetesAPIApprovalPolicyConformant", value, reason, &message);
     }
     established
 }

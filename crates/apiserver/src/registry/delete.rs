@@ -14,36 +14,36 @@ use serde_json::{Value, json};
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::change::ATTEMPTS_MAX;
 use crate::registry::options::DeleteOptions;
-use crate::registry::read::target;
+use crate::registry::read::object_key;
 use crate::registry::{Registry, Reply, render, strategy};
 use crate::request::Call;
-use crate::resources::{Row, failure};
+use crate::resources::{ResourceRow, failure};
 use crate::storage::{self, Codec as _, ObjectKey, Stored, Transaction, TxnOutcome};
-use step::step;
+use step::plan_delete;
 
-pub(crate) use step::Step;
+pub(crate) use step::DeleteAction;
 
 /// What deleting came to.
 pub(super) struct Deleted {
     /// The object as it was left, with its version.
     pub(super) body: Bytes,
     /// Whether it is gone from the store.
-    pub(super) gone: bool,
+    pub(super) is_removed: bool,
     /// What the client is to be told.
     pub(super) warnings: Vec<String>,
 }
 
 impl Registry {
     /// DELETE of one object.
-    pub(super) async fn delete(&self, row: &Arc<Row>, call: &Call) -> Result<Reply, Status> {
-        let key = target(row, call)?;
-        let options = DeleteOptions::of_call(call)?;
+    pub(super) async fn delete(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
+        let key = object_key(row, call)?;
+        let options = DeleteOptions::from_call(call)?;
         let settings = strategy::of(&row.stored);
         settings.strategy.check_delete(key.name())?;
         let deleted = self.delete_object(row, &key, &call.user, &options).await?;
         let mut warnings = settings.strategy.warnings_on_delete(&options);
         warnings.extend(deleted.warnings);
-        if deleted.gone && !settings.return_deleted_object {
+        if deleted.is_removed && !settings.return_deleted_object {
             let details = Details {
                 name: key.name().to_owned(),
                 group: row.resource.group.to_string(),
@@ -53,7 +53,7 @@ impl Registry {
             };
             return Ok(render::value(200, &json!(Status::success(Some(details))))?.with_warnings(warnings));
         }
-        let code = if options.cascades() && !deleted.gone { 202 } else { 200 };
+        let code = if options.cascades() && !deleted.is_removed { 202 } else { 200 };
         Ok(render::object(row, code, deleted.body, call.format.shape)?.with_warnings(warnings))
     }
 
@@ -63,7 +63,7 @@ impl Registry {
     /// 404, 409 for preconditions that do not hold, and refusals of admission.
     pub(super) async fn delete_object(
         &self,
-        row: &Arc<Row>,
+        row: &Arc<ResourceRow>,
         key: &ObjectKey,
         user: &UserInfo,
         options: &DeleteOptions,
@@ -75,45 +75,45 @@ impl Registry {
             let (stored, _) = row.stored.decode(&current)?;
             let mut before = stored.value()?;
             check_preconditions(row, key.name(), &before, current.mod_revision, options)?;
-            let next = step(row, before.clone(), options, crate::clock::now());
+            let next = plan_delete(row, before.clone(), options, crate::clock::now());
             // Nobody is asked again about what is on its way.
-            let warnings = if options.is_admitted || matches!(next, Step::Leave) {
+            let warnings = if options.is_admitted || matches!(next, DeleteAction::Unchanged) {
                 Vec::new()
             } else {
                 self.admit_deletion(row, &mut before, current.mod_revision, user, options).await?
             };
             let outcome = match next {
-                Step::Leave => {
+                DeleteAction::Unchanged => {
                     return Ok(Deleted {
                         body: stored.with_version(current.mod_revision),
-                        gone: false,
+                        is_removed: false,
                         warnings,
                     });
                 }
-                Step::Mark(marked) => {
+                DeleteAction::Mark(marked) => {
                     let next = row.stored.encode(&marked);
                     if options.dry_run || marked == before {
                         return Ok(Deleted {
                             body: next.with_version(current.mod_revision),
-                            gone: false,
+                            is_removed: false,
                             warnings,
                         });
                     }
                     self.put(row, key.bytes(), current.mod_revision, &next, Transaction::default())
                         .await?
-                        .with(next, false)
+                        .into_deleted(next, false)
                 }
-                Step::Remove(last) => {
+                DeleteAction::Remove(last) => {
                     if options.dry_run {
                         let body = row.stored.encode(&last).with_version(current.mod_revision);
-                        return Ok(Deleted { body, gone: true, warnings });
+                        return Ok(Deleted { body, is_removed: true, warnings });
                     }
-                    self.finish(row, key, current.mod_revision, &before, &last).await?
+                    self.finish_delete(row, key, current.mod_revision, &before, &last).await?
                 }
             };
             match outcome {
                 Ok(deleted) => {
-                    if !deleted.gone {
+                    if !deleted.is_removed {
                         strategy::of(&row.stored).strategy.after_write(self, key, None).await;
                     }
                     return Ok(Deleted { warnings, ..deleted });
@@ -126,9 +126,9 @@ impl Registry {
 
     /// Removes an object whose last change was `expected`, and which goes from `before` to `last` first;
     /// `Err` inside with what is stored when somebody was faster.
-    async fn finish(
+    async fn finish_delete(
         &self,
-        row: &Row,
+        row: &ResourceRow,
         key: &ObjectKey,
         mut expected: i64,
         before: &Value,
@@ -138,8 +138,8 @@ impl Registry {
         // Who watches an object that is deleted gracefully sees that its time is up before it is gone.
         let strategy = strategy::of(&row.stored).strategy;
         let is_graceful = strategy.grace_period_s(before, &DeleteOptions::default()).is_some();
-        let is_shown = is_graceful && last != before;
-        if is_shown {
+        let writes_last_state = is_graceful && last != before;
+        if writes_last_state {
             match self.put(row, key.bytes(), expected, &encoded, Transaction::default()).await? {
                 TxnOutcome::Committed(revision) => expected = revision,
                 TxnOutcome::Conflict(newer) => return Ok(Err(newer)),
@@ -147,23 +147,25 @@ impl Registry {
         }
         match self.remove(row, key, expected, before).await? {
             // A kubelet that saw it was faster.
-            TxnOutcome::Conflict(None) if is_shown => Ok(TxnOutcome::Committed(expected).with(encoded, true)),
-            outcome => Ok(outcome.with(encoded, true)),
+            TxnOutcome::Conflict(None) if writes_last_state => {
+                Ok(TxnOutcome::Committed(expected).into_deleted(encoded, true))
+            }
+            outcome => Ok(outcome.into_deleted(encoded, true)),
         }
     }
 
     /// Has admission judge the deletion of an object, which has its version meanwhile; answers warnings.
     async fn admit_deletion(
         &self,
-        row: &Arc<Row>,
+        row: &Arc<ResourceRow>,
         stored: &mut Value,
         revision: i64,
         user: &UserInfo,
         options: &DeleteOptions,
     ) -> Result<Vec<String>, Status> {
-        let mut told = options.to_value();
+        let mut options_value = options.to_value();
         if let Some(seconds) = strategy::of(&row.stored).strategy.grace_period_s(stored, options) {
-            told["gracePeriodSeconds"] = seconds.into();
+            options_value["gracePeriodSeconds"] = seconds.into();
         }
         meta::set(stored, "resourceVersion", revision.to_string());
         let (old, mut object) = (&*stored, stored.clone());
@@ -172,18 +174,18 @@ impl Registry {
             row,
             subresource: "",
             namespace: meta::namespace(old),
-            name: if options.is_listed { "" } else { meta::name(old) },
-            prefix: "",
+            name: if options.is_collection { "" } else { meta::name(old) },
+            generate_name: "",
             user,
             dry_run: options.dry_run,
-            options: &told,
-            managers: &Value::Null,
+            options: &options_value,
+            managed_fields: &Value::Null,
             old: Some(old),
-            notes: AdmissionOutput::default(),
+            output: AdmissionOutput::default(),
         };
         self.0.admission.admit(&attributes, &mut object).await?;
         self.0.admission.validate(&attributes, &object).await?;
-        let warnings = attributes.notes.into_warnings();
+        let warnings = attributes.output.into_warnings();
         meta::set(stored, "resourceVersion", Value::Null);
         Ok(warnings)
     }
@@ -191,10 +193,14 @@ impl Registry {
 
 impl TxnOutcome {
     /// The deletion that a successful write makes, or what was stored instead.
-    fn with(self, stored: Stored, gone: bool) -> Result<Deleted, Option<coracle_store::KeyValue>> {
+    fn into_deleted(
+        self,
+        stored: Stored,
+        is_removed: bool,
+    ) -> Result<Deleted, Option<coracle_store::KeyValue>> {
         match self {
             Self::Committed(revision) => {
-                Ok(Deleted { body: stored.with_version(revision), gone, warnings: Vec::new() })
+                Ok(Deleted { body: stored.with_version(revision), is_removed, warnings: Vec::new() })
             }
             Self::Conflict(found) => Err(found),
         }
@@ -203,25 +209,25 @@ impl TxnOutcome {
 
 /// Refuses a deletion that is meant for another object, or another version of this one.
 pub(super) fn check_preconditions(
-    row: &Row,
+    row: &ResourceRow,
     name: &str,
     object: &Value,
     revision: i64,
     options: &DeleteOptions,
 ) -> Result<(), Status> {
-    let refuse = |why: String| Status::conflict(&row.resource.group, &row.resource.kind, name, why);
+    let conflict = |message: String| Status::conflict(&row.resource.group, &row.resource.kind, name, message);
     let uid = meta::uid(object);
-    if let Some(wanted) = options.uid.as_deref().filter(|wanted| *wanted != uid) {
-        return Err(refuse(format!(
-            "the UID in the precondition ({wanted}) does not match the UID in record ({uid}). The object might have \
+    if let Some(expected) = options.uid.as_deref().filter(|expected| *expected != uid) {
+        return Err(conflict(format!(
+            "the UID in the precondition ({expected}) does not match the UID in record ({uid}). The object might have \
              been deleted and then recreated"
         )));
     }
-    if let Some(wanted) =
-        options.resource_version.as_deref().filter(|wanted| **wanted != revision.to_string())
+    if let Some(expected) =
+        options.resource_version.as_deref().filter(|expected| **expected != revision.to_string())
     {
-        return Err(refuse(format!(
-            "the ResourceVersion in the precondition ({wanted}) does not match the ResourceVersion in record \
+        return Err(conflict(format!(
+            "the ResourceVersion in the precondition ({expected}) does not match the ResourceVersion in record \
              ({revision}). The object might have been modified"
         )));
     }

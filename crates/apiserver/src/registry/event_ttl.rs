@@ -10,7 +10,7 @@ use tokio::time::{Duration, Instant};
 use crate::storage::StorageError;
 
 /// How long one lease is handed out, in seconds.
-const SPAN_S: i64 = 300;
+const LEASE_REUSE_S: i64 = 300;
 
 /// The lease that new events get.
 pub(super) struct EventLeases {
@@ -35,8 +35,8 @@ impl EventLeases {
         {
             return Ok(id);
         }
-        let lease = kv.lease_grant(0, self.ttl_s + SPAN_S).await?;
-        let span = Duration::from_secs(u64::try_from(SPAN_S).unwrap_or_default());
+        let lease = kv.lease_grant(0, self.ttl_s + LEASE_REUSE_S).await?;
+        let span = Duration::from_secs(u64::try_from(LEASE_REUSE_S).unwrap_or_default());
         *current = Some((lease.id, Instant::now() + span));
         Ok(lease.id)
     }

@@ -6,31 +6,31 @@
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::meta;
 use coracle_api::status::Status;
-use coracle_machinery::managed::{self, Reset, Writer};
+use coracle_machinery::managed::{self, ResetFields, Writer};
 use serde_json::Value;
 
 use crate::request::FIELD_MANAGER_BYTES_MAX;
-use crate::resources::{InternalObject, Row};
+use crate::resources::{InternalObject, ResourceRow};
 
 /// Who finds out about the managers of an object that is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Managers<'a> {
+pub(super) enum FieldTracking<'a> {
     /// This field manager owns what the write changes.
     Track(&'a str),
     /// The object has its list already.
-    Settled,
+    Done,
 }
 
 /// The writer of one part of an object.
-pub(super) fn writer<'a>(row: &'a Row, manager: &'a str, subresource: &'a str) -> Writer<'a> {
+pub(super) fn writer<'a>(row: &'a ResourceRow, manager: &'a str, subresource: &'a str) -> Writer<'a> {
     let resource = &row.resource;
     Writer {
         manager,
         api_version: &row.api_version,
         subresource,
         reset: match subresource {
-            "status" if row.is_custom() => Reset::Only(&[&["status"]]),
-            _ => Reset::of(&resource.group, &resource.plural, subresource, row.has_status()),
+            "status" if row.is_custom() => ResetFields::Only(&[&["status"]]),
+            _ => ResetFields::for_resource(&resource.group, &resource.plural, subresource, row.has_status()),
         },
         now: crate::clock::now(),
     }
@@ -38,7 +38,7 @@ pub(super) fn writer<'a>(row: &'a Row, manager: &'a str, subresource: &'a str) -
 
 /// Writes into `new` who owns what of it after an update (or a creation). Owned is what the writer sees.
 pub(super) fn track(
-    row: &Row,
+    row: &ResourceRow,
     writer: &Writer<'_>,
     old: Option<&InternalObject>,
     new: &mut InternalObject,
@@ -62,17 +62,17 @@ pub(super) fn take(object: &mut Value) -> Value {
 }
 
 /// Puts a list of managers into an object.
-pub(super) fn put(object: &mut Value, managers: Value) {
-    meta::set(object, "managedFields", managers);
+pub(super) fn put(object: &mut Value, managed_fields: Value) {
+    meta::set(object, "managedFields", managed_fields);
 }
 
 /// Finds what is wrong with a list of managers, which clients may write themselves. As all that is wrong
 /// with metadata, it is told by the rules of all kinds and once more by those of the one.
-pub(super) fn validate(managers: &Value) -> FieldErrors {
+pub(super) fn validate(managed_fields: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    for (at, entry) in managers.as_array().into_iter().flatten().enumerate() {
+    for (index, entry) in managed_fields.as_array().into_iter().flatten().enumerate() {
         if meta::text(entry, "manager").len() > FIELD_MANAGER_BYTES_MAX {
-            let path = format!("metadata.managedFields[{at}].manager");
+            let path = format!("metadata.managedFields[{index}].manager");
             let error = FieldError::too_long(path, FIELD_MANAGER_BYTES_MAX);
             errors.extend([error.clone(), error]);
         }

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 /// Replaces what a client may not say about a new object.
-pub(super) fn begin(object: &mut Value, namespace: &str, now: Timestamp) {
+pub(super) fn init_system_fields(object: &mut Value, namespace: &str, now: Timestamp) {
     let Some(metadata) = meta::metadata_mut(object) else { return };
     for key in [
         "resourceVersion",
@@ -28,7 +28,7 @@ pub(super) fn begin(object: &mut Value, namespace: &str, now: Timestamp) {
 /// Keeps what an update cannot change, whatever it says. Another name or uid stays, and so does what is said of
 /// a deletion that nobody asked for: the rules of the metadata refuse them. The prefix of a generated name
 /// has no meaning any more, and is the client's.
-pub(super) fn keep(new: &mut Value, old: &Value) {
+pub(super) fn preserve_system_fields(new: &mut Value, old: &Value) {
     let Some(metadata) = meta::metadata_mut(new) else { return };
     let old = old.get("metadata").unwrap_or(&Value::Null);
     metadata.remove("selfLink");
@@ -42,16 +42,16 @@ pub(super) fn keep(new: &mut Value, old: &Value) {
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
     ] {
-        let said = metadata.get(key);
+        let requested = metadata.get(key);
         let stored = old.get(key).filter(|stored| !stored.is_null());
         let stays = match key {
-            "name" | "uid" => said.and_then(Value::as_str).is_some_and(|text| !text.is_empty()),
+            "name" | "uid" => requested.and_then(Value::as_str).is_some_and(|text| !text.is_empty()),
             "deletionTimestamp" => !stored.is_some_and(Value::is_string),
-            "deletionGracePeriodSeconds" => said.is_some_and(Value::is_i64),
+            "deletionGracePeriodSeconds" => requested.is_some_and(Value::is_i64),
             _ => false,
         };
         match stored {
-            _ if stays || said == stored => {}
+            _ if stays || requested == stored => {}
             Some(stored) => {
                 metadata.insert(key.to_owned(), stored.clone());
             }
@@ -63,7 +63,7 @@ pub(super) fn keep(new: &mut Value, old: &Value) {
 }
 
 /// Raises the generation if there is one.
-pub(super) fn raise_generation(object: &mut Value) {
+pub(super) fn bump_generation(object: &mut Value) {
     let generation = meta::generation(object);
     if generation > 0 {
         meta::set(object, "generation", generation + 1);
@@ -73,7 +73,7 @@ pub(super) fn raise_generation(object: &mut Value) {
 /// Marks an object that goes as soon as nothing holds it.
 pub(super) fn mark_deleting(object: &mut Value, now: Timestamp) {
     if meta::deletion_grace_period_seconds(object).is_none() {
-        raise_generation(object);
+        bump_generation(object);
     }
     let past = meta::deletion_timestamp(object).and_then(time::parse).is_some_and(|at| at <= now);
     if !past {
@@ -89,12 +89,12 @@ pub(super) fn mark_graceful(object: &mut Value, at: Timestamp, grace_s: i64) {
 }
 
 /// `time` moved by seconds, within what can be written.
-pub(super) fn shifted(time: Timestamp, seconds: i64) -> Timestamp {
+pub(super) fn add_seconds(time: Timestamp, seconds: i64) -> Timestamp {
     time.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(time)
 }
 
 /// Whether an update leaves an object that is to go and that nothing holds any more.
-pub(super) fn is_released(new: &Value) -> bool {
+pub(super) fn is_finalized(new: &Value) -> bool {
     meta::is_deleting(new)
         && meta::finalizers(new).is_empty()
         && meta::deletion_grace_period_seconds(new).unwrap_or_default() == 0
@@ -109,18 +109,18 @@ mod tests {
     fn the_server_owns_identity_and_deletion() {
         let mut object =
             json!({"metadata": {"name": "a", "uid": "mine", "generation": 9, "deletionTimestamp": "x"}});
-        begin(&mut object, "ns", Timestamp::UNIX_EPOCH);
+        init_system_fields(&mut object, "ns", Timestamp::UNIX_EPOCH);
         assert_ne!(meta::uid(&object), "mine");
         assert!(!meta::is_deleting(&object));
         let mut new = json!({"metadata": {"labels": {"a": "b"}, "generateName": "a-"}});
-        keep(&mut new, &object);
+        preserve_system_fields(&mut new, &object);
         assert_eq!((meta::name(&new), meta::uid(&new)), ("a", meta::uid(&object)));
         assert!(meta::labels(&new).is_some() && meta::generate_name(&new) == "a-");
 
         meta::set(&mut object, "deletionTimestamp", "x");
         meta::set(&mut object, "deletionGracePeriodSeconds", 0);
         let mut late = json!({"metadata": {"uid": "mine", "deletionTimestamp": "y"}});
-        keep(&mut late, &object);
+        preserve_system_fields(&mut late, &object);
         assert_eq!((meta::uid(&late), meta::deletion_timestamp(&late)), ("mine", Some("x")));
         assert_eq!(meta::deletion_grace_period_seconds(&late), Some(0));
     }
@@ -130,8 +130,8 @@ mod tests {
         let mut object = json!({"metadata": {"name": "a", "generation": 1, "finalizers": ["f"]}});
         mark_deleting(&mut object, Timestamp::UNIX_EPOCH);
         assert_eq!(meta::generation(&object), 2);
-        assert!(!is_released(&object));
+        assert!(!is_finalized(&object));
         meta::set(&mut object, "finalizers", Value::Null);
-        assert!(is_released(&object));
+        assert!(is_finalized(&object));
     }
 }

@@ -64,10 +64,10 @@ use tokio_util::sync::CancellationToken;
 use crate::admission::{Admission, Handles, PolicyRuntime, RESOURCE_QUOTA};
 use crate::authorization::{Authorizer, NodeRelations, WebhookAuthorizer};
 use crate::faults::Faults;
-use crate::metrics::Decisions;
-use crate::outbound::{Directory, Outbound, Remote};
+use crate::metrics::DecisionMetrics;
+use crate::outbound::{Outbound, ReviewWebhook, ServiceResolver};
 use crate::request::{Call, Verb};
-use crate::resources::{Lister, ResourceIndex, Row, failure};
+use crate::resources::{Lister, ResourceIndex, ResourceRow, failure};
 use crate::storage::{Encryption, Storage, StorageError};
 use change::ObjectPart;
 
@@ -101,7 +101,7 @@ pub struct Config {
     /// Everybody may do everything.
     pub always_allow: bool,
     /// Answers SubjectAccessReviews where roles do not allow something.
-    pub(crate) authorization_webhook: Option<Remote>,
+    pub(crate) authorization_webhook: Option<ReviewWebhook>,
 }
 
 impl std::fmt::Debug for Config {
@@ -145,18 +145,18 @@ pub enum StartError {
         source: StorageError,
     },
     /// A key management service gives no keys.
-    #[error("there are no keys for what is encrypted: {why}")]
+    #[error("there are no keys for what is encrypted: {message}")]
     Keys {
         /// What it has said.
-        why: String,
+        message: String,
     },
     /// A stored custom resource definition or Service could not be read.
-    #[error("a stored {what} could not be read: {why}")]
+    #[error("a stored {what} could not be read: {message}")]
     Object {
         /// Its resource.
         what: &'static str,
         /// What was wrong.
-        why: String,
+        message: String,
     },
 }
 
@@ -176,15 +176,15 @@ struct Inner {
     outbound: Outbound,
     encryption: Encryption,
     faults: Option<Faults>,
-    quotas: quotas::NamespaceLocks,
+    quota_locks: quotas::NamespaceLocks,
     /// Whether writes are charged to quotas.
     charges_quotas: bool,
-    written: recent_writes::RecentWrites,
+    recent_writes: recent_writes::RecentWrites,
     services: services::Allocators,
     event_leases: event_ttl::EventLeases,
     crd_writes: tokio::sync::Mutex<()>,
     /// Revision of each custom resource definition that was put into effect last.
-    definitions: parking_lot::Mutex<HashMap<String, i64>>,
+    synced_crds: parking_lot::Mutex<HashMap<String, i64>>,
 }
 
 impl Registry {
@@ -192,16 +192,17 @@ impl Registry {
     /// [`Registry::start`].
     #[must_use]
     pub fn new(kv: Arc<dyn Kv>, config: Config) -> Self {
-        let index = Arc::new(ArcSwap::from_pointee(ResourceIndex::encrypted(&config.encryption)));
+        let index = Arc::new(ArcSwap::from_pointee(ResourceIndex::with_builtins(&config.encryption)));
         let storage = Storage::new(kv, config.history_bytes_per_kind);
         let lister = Lister::new(storage.clone(), index.clone());
         let services = services::Allocators::new(config.service_cidr, config.node_ports);
         let event_leases = event_ttl::EventLeases::new(config.event_ttl_s);
-        let outbound = Outbound::new(Directory::new(lister.clone(), config.kubelets, config.front_proxy));
-        let reviewer =
+        let outbound =
+            Outbound::new(ServiceResolver::new(lister.clone(), config.kubelets, config.front_proxy));
+        let webhook =
             config.authorization_webhook.map(|remote| WebhookAuthorizer::new(remote, outbound.clone()));
         let authorizer =
-            Authorizer::new(NodeRelations::new(storage.caches.clone()), reviewer, config.always_allow);
+            Authorizer::new(NodeRelations::new(storage.caches.clone()), webhook, config.always_allow);
         let handles = Handles {
             lister: lister.clone(),
             authorizer: authorizer.clone(),
@@ -220,13 +221,13 @@ impl Registry {
             faults: config.faults,
             admission,
             authorizer,
-            quotas: quotas::NamespaceLocks::default(),
+            quota_locks: quotas::NamespaceLocks::default(),
             charges_quotas: !config.disabled_admission_plugins.iter().any(|name| name == RESOURCE_QUOTA),
-            written: recent_writes::RecentWrites::default(),
+            recent_writes: recent_writes::RecentWrites::default(),
             services,
             event_leases,
             crd_writes: tokio::sync::Mutex::new(()),
-            definitions: parking_lot::Mutex::default(),
+            synced_crds: parking_lot::Mutex::default(),
         }))
     }
 
@@ -237,7 +238,7 @@ impl Registry {
     /// # Errors
     /// [`StartError`] when the store does not answer or holds what cannot be read.
     pub async fn start(&self, shutdown: CancellationToken) -> Result<(), StartError> {
-        self.follow_keys(shutdown.clone()).await?;
+        self.start_key_refresh(shutdown.clone()).await?;
         let started = self.0.storage.caches.start(shutdown.clone()).await;
         started
             .map_err(|source| StartError::Store { what: "the start of the watch", source: source.into() })?;
@@ -247,18 +248,18 @@ impl Registry {
         // What nodes may read follows from the pods; quotas may wait for their first count.
         let registry = self.clone();
         tokio::spawn(async move {
-            if let Err(status) = registry.0.lister.everything("", "pods").await {
+            if let Err(status) = registry.0.lister.list("", "pods").await {
                 tracing::warn!(%status, "the pods could not be read; whoever asks next tries again");
             }
-            registry.count_new_quotas().await;
-            registry.seal_anew().await;
+            registry.sync_new_quotas().await;
+            registry.reencrypt_all().await;
         });
         Ok(())
     }
 
     /// How long decisions take.
-    pub(crate) fn decisions(&self) -> &Decisions {
-        self.0.admission.decisions()
+    pub(crate) fn decision_metrics(&self) -> &DecisionMetrics {
+        self.0.admission.metrics()
     }
 
     /// Reads of any kind, for decisions about other objects.
@@ -304,18 +305,19 @@ impl Registry {
         }
         match info.subresource.as_deref() {
             None => self.handle_object(row, call).await,
-            Some(part) => {
-                let part = row.resource.subresource(part);
-                let part = part.ok_or_else(|| failure::no_such_part(row, info.name.as_deref()))?;
-                if !part.verbs.iter().any(|verb| verb == info.verb.as_str()) {
+            Some(subresource) => {
+                let subresource = row.resource.subresource(subresource);
+                let subresource =
+                    subresource.ok_or_else(|| failure::no_such_subresource(row, info.name.as_deref()))?;
+                if !subresource.verbs.iter().any(|verb| verb == info.verb.as_str()) {
                     return Err(failure::no_such_verb(row, info.verb));
                 }
-                self.handle_part(row, part, call).await
+                self.handle_subresource(row, subresource, call).await
             }
         }
     }
 
-    async fn handle_object(&self, row: &Arc<Row>, call: &Call) -> Result<Reply, Status> {
+    async fn handle_object(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let (verb, named) = (call.info.verb, call.info.name.is_some());
         let fits = match verb {
             Verb::Create => !named,
@@ -331,8 +333,8 @@ impl Registry {
         // What writes and watches need is kept apart, so that reads do not have to move it about.
         match verb {
             // Reviews are answered before they get here.
-            _ if !row.resource.is_stored() => match self.answer(row, None, call) {
-                Some(answer) => answer.await,
+            _ if !row.resource.is_stored() => match self.handle_virtual(row, None, call) {
+                Some(reply) => reply.await,
                 None => Err(failure::resource_not_found()),
             },
             Verb::List => self.list(row, call).await,
@@ -347,8 +349,13 @@ impl Registry {
         }
     }
 
-    async fn handle_part(&self, row: &Arc<Row>, part: &Subresource, call: &Call) -> Result<Reply, Status> {
-        let scope = match &*part.name {
+    async fn handle_subresource(
+        &self,
+        row: &Arc<ResourceRow>,
+        subresource: &Subresource,
+        call: &Call,
+    ) -> Result<Reply, Status> {
+        let scope = match &*subresource.name {
             "scale" => return Box::pin(self.scale(row, call)).await,
             "status" => ObjectPart::Status,
             "approval" => ObjectPart::Approval,
@@ -356,8 +363,8 @@ impl Registry {
             "ephemeralcontainers" => ObjectPart::EphemeralContainers,
             "resize" => ObjectPart::Resize,
             // Parts that stream (log, exec, proxy) are not the registry's.
-            _ => match self.answer(row, Some(part), call) {
-                Some(answer) => return answer.await,
+            _ => match self.handle_virtual(row, Some(subresource), call) {
+                Some(reply) => return reply.await,
                 None => return Err(failure::resource_not_found()),
             },
         };
@@ -370,13 +377,13 @@ impl Registry {
     }
 
     /// The answer to a call on what is not stored, where the kind has one.
-    fn answer<'a>(
+    fn handle_virtual<'a>(
         &'a self,
-        row: &'a Arc<Row>,
+        row: &'a Arc<ResourceRow>,
         subresource: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
-        strategy::of(&row.stored).strategy.answer(self, row, subresource, call)
+        strategy::of(&row.stored).strategy.handle_virtual(self, row, subresource, call)
     }
 }
 

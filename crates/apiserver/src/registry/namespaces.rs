@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::registry::change::ObjectPart;
-use crate::registry::delete::Step;
+use crate::registry::delete::DeleteAction;
 use crate::registry::strategy::Strategy;
 
 pub(super) struct NamespaceStrategy;
@@ -20,19 +20,19 @@ impl Strategy for NamespaceStrategy {
 
     /// A namespace only turns Terminating; its controller empties it and takes the finalizers
     /// off.
-    fn begin_delete(&self, namespace: &mut Value, now: Timestamp) -> Option<Step> {
+    fn begin_delete(&self, namespace: &mut Value, now: Timestamp) -> Option<DeleteAction> {
         if !has_finalizers(namespace) {
             return None;
         }
         if meta::is_deleting(namespace) {
-            return Some(Step::Leave);
+            return Some(DeleteAction::Unchanged);
         }
         meta::set(namespace, "deletionTimestamp", time::seconds(now));
         set_phase(namespace, "Terminating");
-        Some(Step::Mark(namespace.take()))
+        Some(DeleteAction::Mark(namespace.take()))
     }
 
-    fn is_released(&self, namespace: &Value) -> bool {
+    fn is_finalized(&self, namespace: &Value) -> bool {
         !has_finalizers(namespace)
     }
 }
@@ -66,8 +66,8 @@ fn prepare_finalize(new: &mut Value, old: &Value) {
     } else {
         kept["spec"]["finalizers"] = finalizers;
     }
-    let shown = if metadata_finalizers.is_empty() { Value::Null } else { json!(metadata_finalizers) };
-    meta::set(&mut kept, "finalizers", shown);
+    let value = if metadata_finalizers.is_empty() { Value::Null } else { json!(metadata_finalizers) };
+    meta::set(&mut kept, "finalizers", value);
     *new = kept;
 }
 

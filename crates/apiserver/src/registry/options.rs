@@ -40,8 +40,8 @@ fn invalid(kind: &str, errors: Vec<FieldError>) -> Status {
 /// Settles what a watch begins with when it says nothing about it: without a version, or with any, with
 /// everything that exists.
 pub(super) fn default_watch(options: &mut ListOptions) {
-    let is_said = options.send_initial_events.is_some() || options.resource_version_match.is_some();
-    if !is_said && matches!(options.resource_version.as_deref(), None | Some("0")) {
+    let is_explicit = options.send_initial_events.is_some() || options.resource_version_match.is_some();
+    if !is_explicit && matches!(options.resource_version.as_deref(), None | Some("0")) {
         options.send_initial_events = Some(true);
         options.resource_version_match = Some(NOT_OLDER_THAN.to_owned());
     }
@@ -82,8 +82,8 @@ pub(super) fn check_watch(options: &ListOptions) -> Result<(), Status> {
     let mut errors = Vec::new();
     let (matching, initial) = (options.resource_version_match.as_deref(), options.send_initial_events);
     if initial.is_some() && matching != Some(NOT_OLDER_THAN) {
-        let why = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
-        errors.push(FieldError::forbidden(MATCH, why));
+        let detail = "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
+        errors.push(FieldError::forbidden(MATCH, detail));
     }
     if let Some(matching) = matching {
         if initial.is_none() {
@@ -99,8 +99,8 @@ pub(super) fn check_watch(options: &ListOptions) -> Result<(), Status> {
     if errors.is_empty() { Ok(()) } else { Err(invalid("ListOptions", errors)) }
 }
 
-fn match_forbidden(why: &str) -> FieldError {
-    FieldError::forbidden(MATCH, format!("{MATCH} {why}"))
+fn match_forbidden(detail: &str) -> FieldError {
+    FieldError::forbidden(MATCH, format!("{MATCH} {detail}"))
 }
 
 /// Which state a list is asked for, and from where it goes on.
@@ -108,7 +108,9 @@ fn match_forbidden(why: &str) -> FieldError {
 /// # Errors
 /// 400 for a token that is none, or one beside a resourceVersion; 500 without reason for a
 /// resourceVersion that is none.
-pub(super) fn list_at(options: &ListOptions) -> Result<(VersionMatch, Option<Continue>), Status> {
+pub(super) fn resolve_list_version(
+    options: &ListOptions,
+) -> Result<(VersionMatch, Option<Continue>), Status> {
     let version = options.resource_version.as_deref().unwrap_or_default();
     if let Some(token) = &options.continue_token {
         let page = Continue::decode(token)?;
@@ -135,8 +137,8 @@ pub(super) fn list_at(options: &ListOptions) -> Result<(VersionMatch, Option<Con
 /// How many objects a list may have; `None`: all. Any state that is at hand is shown whole, as
 /// kube-apiserver's watch cache shows it.
 pub(super) fn page_size(options: &ListOptions) -> Option<usize> {
-    let is_whole = options.resource_version.as_deref() == Some("0") && options.continue_token.is_none();
-    usize::try_from(options.limit).ok().filter(|limit| *limit > 0 && !is_whole)
+    let ignores_limit = options.resource_version.as_deref() == Some("0") && options.continue_token.is_none();
+    usize::try_from(options.limit).ok().filter(|limit| *limit > 0 && !ignores_limit)
 }
 
 /// What happens to the dependents of a deleted object.
@@ -158,7 +160,7 @@ pub(super) struct DeleteOptions {
     /// What happens to dependents; `None`: the kind's default.
     pub(super) propagation: Option<Propagation>,
     /// What `orphanDependents` said, from before there were policies.
-    pub(super) orphans: Option<bool>,
+    pub(super) orphan_dependents: Option<bool>,
     /// The uid that the object must have.
     pub(super) uid: Option<String>,
     /// The resourceVersion that the object must have.
@@ -168,7 +170,7 @@ pub(super) struct DeleteOptions {
     /// Whether admission has agreed before, to the eviction that this is part of.
     pub(super) is_admitted: bool,
     /// Whether the object goes with others of its collection, none of which the request names.
-    pub(super) is_listed: bool,
+    pub(super) is_collection: bool,
 }
 
 impl DeleteOptions {
@@ -178,9 +180,9 @@ impl DeleteOptions {
     /// 500 without reason for a body that is no `DeleteOptions`, as kube-apiserver has it; 400 for a
     /// number in the query that is none, 415 for a body in a form that is not read, 422 for values that
     /// are not allowed.
-    pub(super) fn of_call(call: &Call) -> Result<Self, Status> {
+    pub(super) fn from_call(call: &Call) -> Result<Self, Status> {
         if call.body.is_empty() {
-            return Self::of_query(&call.info.query);
+            return Self::from_query(&call.info.query);
         }
         let format = bodies::format(call)?;
         let schema = schema::builtin(DEFINITION)
@@ -189,10 +191,10 @@ impl DeleteOptions {
         if !matches!(meta::kind(&body), "" | "DeleteOptions") {
             return Err(failure::without_reason("decoded object cannot be converted to DeleteOptions"));
         }
-        Self::of_body(&body)
+        Self::from_body(&body)
     }
 
-    fn of_query(query: &Query) -> Result<Self, Status> {
+    fn from_query(query: &Query) -> Result<Self, Status> {
         let options = Self {
             grace_period_s: query.integer("gracePeriodSeconds")?,
             uid: query.non_empty("uid").map(str::to_owned),
@@ -200,14 +202,14 @@ impl DeleteOptions {
             ..Self::default()
         };
         let dry_run: Vec<&str> = query.all("dryRun").collect();
-        options.with(query.get("propagationPolicy"), query.flag("orphanDependents"), &dry_run)
+        options.with_policy(query.get("propagationPolicy"), query.flag("orphanDependents"), &dry_run)
     }
 
     /// The options in a `DeleteOptions` object (of a delete's body or an Eviction) that fits its schema.
     ///
     /// # Errors
     /// 422 for values that are not allowed.
-    pub(super) fn of_body(body: &Value) -> Result<Self, Status> {
+    pub(super) fn from_body(body: &Value) -> Result<Self, Status> {
         let text = |path: &str| body.pointer(path).and_then(Value::as_str);
         let options = Self {
             grace_period_s: body.get("gracePeriodSeconds").and_then(Value::as_i64),
@@ -218,29 +220,30 @@ impl DeleteOptions {
         let dry_run = body.get("dryRun").and_then(Value::as_array);
         let dry_run: Vec<&str> = dry_run.into_iter().flatten().filter_map(Value::as_str).collect();
         let orphan = body.get("orphanDependents").and_then(Value::as_bool);
-        options.with(text("/propagationPolicy"), orphan, &dry_run)
+        options.with_policy(text("/propagationPolicy"), orphan, &dry_run)
     }
 
     /// Whether `orphanDependents=false` asked for dependents to go: who says so is told with a 202 when
     /// the object has to wait.
     pub(super) fn cascades(&self) -> bool {
-        self.orphans == Some(false)
+        self.orphan_dependents == Some(false)
     }
 
     /// The options as a `DeleteOptions` has them, for admission.
     pub(super) fn to_value(&self) -> Value {
-        let policy = self.propagation.filter(|_| self.orphans.is_none()).map(|policy| match policy {
-            Propagation::Orphan => "Orphan",
-            Propagation::Background => "Background",
-            Propagation::Foreground => "Foreground",
-        });
+        let policy =
+            self.propagation.filter(|_| self.orphan_dependents.is_none()).map(|policy| match policy {
+                Propagation::Orphan => "Orphan",
+                Propagation::Background => "Background",
+                Propagation::Foreground => "Foreground",
+            });
         let conditions = [("uid", &self.uid), ("resourceVersion", &self.resource_version)].into_iter();
         let conditions: Map<String, Value> =
             conditions.filter_map(|(key, value)| Some((key.to_owned(), value.as_deref()?.into()))).collect();
         let all = [
             ("gracePeriodSeconds", self.grace_period_s.map(Value::from)),
             ("preconditions", (!conditions.is_empty()).then_some(Value::Object(conditions))),
-            ("orphanDependents", self.orphans.map(Value::from)),
+            ("orphanDependents", self.orphan_dependents.map(Value::from)),
             ("propagationPolicy", policy.map(Value::from)),
             ("dryRun", self.dry_run.then(|| json!(["All"]))),
         ];
@@ -248,7 +251,12 @@ impl DeleteOptions {
     }
 
     /// The same options with those that must fit together or be one of a few words.
-    fn with(mut self, policy: Option<&str>, orphan: Option<bool>, dry_run: &[&str]) -> Result<Self, Status> {
+    fn with_policy(
+        mut self,
+        policy: Option<&str>,
+        orphan: Option<bool>,
+        dry_run: &[&str],
+    ) -> Result<Self, Status> {
         let mut errors = Vec::new();
         if let (Some(policy), Some(_)) = (policy, orphan) {
             errors.push(FieldError::invalid(
@@ -271,7 +279,7 @@ impl DeleteOptions {
         if dry_run.iter().any(|value| *value != "All") {
             errors.push(FieldError::not_supported("dryRun", json!(dry_run), &["All"]));
         }
-        self.orphans = orphan;
+        self.orphan_dependents = orphan;
         self.dry_run = !dry_run.is_empty();
         if errors.is_empty() { Ok(self) } else { Err(invalid("DeleteOptions", errors)) }
     }
@@ -312,13 +320,13 @@ mod tests {
         ];
         for (options, want) in rows {
             assert!(check_list(&options).is_ok());
-            assert_eq!(list_at(&options).unwrap().0, want, "{options:?}");
+            assert_eq!(resolve_list_version(&options).unwrap().0, want, "{options:?}");
         }
-        assert_eq!(list_at(&options("1x", "", 0)).unwrap_err().code, 500);
+        assert_eq!(resolve_list_version(&options("1x", "", 0)).unwrap_err().code, 500);
     }
 
     /// The options that a query states, as a request has them.
-    fn asked(query: &str) -> ListOptions {
+    fn parse_query(query: &str) -> ListOptions {
         RequestInfo::parse(&Method::GET, "/api/v1/pods", Some(query)).list_options().unwrap()
     }
 
@@ -337,7 +345,7 @@ mod tests {
             ),
         ];
         for (query, want) in rows {
-            assert_eq!(causes(check_list(&asked(query))), want, "{query}");
+            assert_eq!(causes(check_list(&parse_query(query))), want, "{query}");
         }
     }
 
@@ -354,7 +362,7 @@ mod tests {
             ("continue=x", &[forbidden]),
         ];
         for (query, want) in rows {
-            let mut options = asked(query);
+            let mut options = parse_query(query);
             default_watch(&mut options);
             assert_eq!(causes(check_watch(&options)), want, "{query}");
         }
@@ -369,7 +377,7 @@ mod tests {
             ("resourceVersionMatch=NotOlderThan&sendInitialEvents=false", Some(false)),
         ];
         for (query, want) in rows {
-            let mut options = asked(query);
+            let mut options = parse_query(query);
             default_watch(&mut options);
             assert_eq!(options.send_initial_events, want, "{query}");
             assert!(check_watch(&options).is_ok(), "{query}");
@@ -386,13 +394,13 @@ mod tests {
             ("limit=-2", None),
         ];
         for (query, want) in rows {
-            assert_eq!(page_size(&asked(query)), want, "{query}");
+            assert_eq!(page_size(&parse_query(query)), want, "{query}");
         }
     }
 
     #[test]
     fn delete_options_are_read_from_a_body() {
-        let read = DeleteOptions::of_body(&json!({"kind": "DeleteOptions", "gracePeriodSeconds": 5,
+        let read = DeleteOptions::from_body(&json!({"kind": "DeleteOptions", "gracePeriodSeconds": 5,
             "propagationPolicy": "Foreground", "preconditions": {"uid": ""}, "dryRun": ["All"]}))
         .unwrap();
         assert_eq!(read.grace_period_s, Some(5));
@@ -408,13 +416,13 @@ mod tests {
             json!({"orphanDependents": true, "preconditions": {"uid": "u"}, "dryRun": ["All"]}),
         ];
         for given in rows {
-            assert_eq!(DeleteOptions::of_body(&given).unwrap().to_value(), given);
+            assert_eq!(DeleteOptions::from_body(&given).unwrap().to_value(), given);
         }
     }
 
     #[test]
     fn delete_options_are_read_from_the_query() {
-        let read = |query: &str| DeleteOptions::of_query(&Query::parse(query));
+        let read = |query: &str| DeleteOptions::from_query(&Query::parse(query));
         let some =
             read("uid=u&resourceVersion=5&orphanDependents=false&dryRun=All&preconditions.uid=x").unwrap();
         assert_eq!((some.uid.as_deref(), some.resource_version.as_deref()), (Some("u"), Some("5")));

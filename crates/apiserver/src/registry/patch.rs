@@ -13,10 +13,10 @@ use coracle_machinery::{managed, patch};
 use serde_json::Value;
 
 use crate::registry::change::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
-use crate::registry::read::{namespace_of, target};
+use crate::registry::read::{namespace_of, object_key};
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::Call;
-use crate::resources::{Row, ServedObject};
+use crate::resources::{ResourceRow, ServedObject};
 
 /// The patch types of built-in kinds.
 const BUILTIN_TYPES: &[&str] = &[
@@ -32,7 +32,7 @@ const APPLY: &str = "application/apply-patch+yaml";
 
 /// How a patch body is to be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum PatchKind {
+pub(super) enum PatchType {
     /// RFC 6902.
     Json,
     /// RFC 7396.
@@ -47,27 +47,27 @@ pub(super) fn is_apply(call: &Call) -> bool {
 }
 
 /// 415 for a media type that is no patch at all.
-fn no_patch() -> Status {
+fn unsupported_patch_type() -> Status {
     let mut status = Status::failure(415, "UnsupportedMediaType", "415: Unsupported Media Type");
     status.details = Some(Box::default());
     status
 }
 
-impl PatchKind {
+impl PatchType {
     /// The kind that a call's content type names.
     ///
     /// # Errors
     /// 415 for types that are no patch, or no patch of this resource.
-    pub(super) fn of_call(row: &Row, call: &Call) -> Result<Self, Status> {
-        let offered = if row.is_custom() { CUSTOM_TYPES } else { BUILTIN_TYPES };
+    pub(super) fn from_call(row: &ResourceRow, call: &Call) -> Result<Self, Status> {
+        let supported = if row.is_custom() { CUSTOM_TYPES } else { BUILTIN_TYPES };
         match call.content_type.as_deref() {
             Some("application/json-patch+json") => Ok(Self::Json),
             Some("application/merge-patch+json") => Ok(Self::Merge),
             Some("application/strategic-merge-patch+json") if !row.is_custom() => Ok(Self::Strategic),
             Some("application/strategic-merge-patch+json" | "application/apply-patch+cbor") => {
-                Err(Status::unsupported_media_type(offered))
+                Err(Status::unsupported_media_type(supported))
             }
-            _ => Err(no_patch()),
+            _ => Err(unsupported_patch_type()),
         }
     }
 
@@ -84,22 +84,22 @@ impl PatchKind {
         validation: FieldValidation,
     ) -> Result<UpdatedObject, Status> {
         let (mut patched, mut warnings) = self.merge(object, body, schema, validation)?;
-        let refuse = |why: String| {
-            let shown = self.shown(object, body, schema);
-            Status::invalid("", "", "", vec![FieldError::invalid("patch", shown, why)])
+        let invalid = |detail: String| {
+            let value = self.error_value(object, body, schema);
+            Status::invalid("", "", "", vec![FieldError::invalid("patch", value, detail)])
         };
         if self == Self::Strategic {
             // Whatever it says, it is about an object of this kind.
             meta::set_type(&mut patched, &gvk.api_version(), &gvk.kind);
-            warnings.extend(decode::merged_into(&mut patched, object, schema).map_err(refuse)?);
+            warnings.extend(decode::merged_into(&mut patched, object, schema).map_err(invalid)?);
         } else {
-            warnings.extend(decode::patched(&mut patched, schema).map_err(refuse)?);
-            decode::check_patched_type(&mut patched, gvk).map_err(|status| refuse(status.message))?;
+            warnings.extend(decode::patched(&mut patched, schema).map_err(invalid)?);
+            decode::check_patched_type(&mut patched, gvk).map_err(|status| invalid(status.message))?;
         }
         match validation {
             FieldValidation::Ignore => warnings.clear(),
             FieldValidation::Strict if !warnings.is_empty() => {
-                return Err(refuse(format!("strict decoding error: {}", warnings.join(", "))));
+                return Err(invalid(format!("strict decoding error: {}", warnings.join(", "))));
             }
             FieldValidation::Strict | FieldValidation::Warn => {}
         }
@@ -116,27 +116,27 @@ impl PatchKind {
     ) -> Result<(Value, Vec<String>), Status> {
         match self {
             Self::Json => {
-                let told = match validation {
+                let warnings = match validation {
                     FieldValidation::Ignore => Vec::new(),
                     FieldValidation::Strict | FieldValidation::Warn => patch::check_json(body)?,
                 };
                 let mut object = object.clone();
                 managed::parse_fields_v1(&mut object);
-                Ok((patch::json(&object, body)?, told))
+                Ok((patch::json(&object, body)?, warnings))
             }
             Self::Merge => {
-                let (patch, told) = patch::parse(body).map_err(patch::undecodable)?;
-                Ok((patch::merge(object, &patch)?, told))
+                let (patch, warnings) = patch::parse(body).map_err(patch::undecodable)?;
+                Ok((patch::merge(object, &patch)?, warnings))
             }
             Self::Strategic => {
-                let (patch, told) = patch::parse(body).map_err(Status::bad_request)?;
-                Ok((patch::strategic(object, patch, schema)?, told))
+                let (patch, warnings) = patch::parse(body).map_err(Status::bad_request)?;
+                Ok((patch::strategic(object, patch, schema)?, warnings))
             }
         }
     }
 
     /// What refusals of a patched object show: the object, or the patch if it is a strategic one.
-    fn shown(self, object: &Value, body: &[u8], schema: &Schema) -> String {
+    fn error_value(self, object: &Value, body: &[u8], schema: &Schema) -> String {
         if self == Self::Strategic {
             return patch::parse(body).map(|(patch, _)| patch::format_for_error(&patch)).unwrap_or_default();
         }
@@ -150,7 +150,7 @@ impl PatchKind {
 
 /// A patch of an object.
 struct PatchObject<'a> {
-    kind: PatchKind,
+    kind: PatchType,
     body: Bytes,
     schema: &'a Schema,
     validation: FieldValidation,
@@ -161,24 +161,29 @@ struct PatchObject<'a> {
 
 impl ObjectUpdate for PatchObject<'_> {
     fn apply(&self, stored: &Value) -> Result<UpdatedObject, Status> {
-        let mut wanted = self.kind.apply(stored, &self.body, self.schema, &self.gvk, self.validation)?;
-        decode::drop_nulls(&mut wanted.object, self.schema);
-        bodies::ensure_namespace(&mut wanted.object, self.namespace)?;
-        bodies::check_name(&wanted.object, self.name)?;
-        Ok(wanted)
+        let mut patched = self.kind.apply(stored, &self.body, self.schema, &self.gvk, self.validation)?;
+        decode::drop_nulls(&mut patched.object, self.schema);
+        bodies::ensure_namespace(&mut patched.object, self.namespace)?;
+        bodies::check_name(&patched.object, self.name)?;
+        Ok(patched)
     }
 }
 
 impl Registry {
     /// PATCH of an object or of a part that speaks the object's own kind.
-    pub(super) async fn patch(&self, row: &Arc<Row>, call: &Call, part: ObjectPart) -> Result<Reply, Status> {
+    pub(super) async fn patch(
+        &self,
+        row: &Arc<ResourceRow>,
+        call: &Call,
+        part: ObjectPart,
+    ) -> Result<Reply, Status> {
         if is_apply(call) {
             return self.apply(row, call, part).await;
         }
-        let key = target(row, call)?;
-        let kind = PatchKind::of_call(row, call)?;
+        let key = object_key(row, call)?;
+        let kind = PatchType::from_call(row, call)?;
         let namespace = namespace_of(row, call).unwrap_or_default();
-        let change = PatchObject {
+        let update = PatchObject {
             kind,
             body: call.body.clone(),
             schema: row.schema.get()?,
@@ -188,8 +193,8 @@ impl Registry {
             name: key.name(),
         };
         let options = call.write_options();
-        let target = UpdateTarget::of_call(row, &key, part, call, &options);
-        let changed = self.change(&target, &change).await?;
-        Ok(render::object(row, 200, changed.body, call.format.shape)?.with_warnings(changed.warnings))
+        let target = UpdateTarget::from_call(row, &key, part, call, &options);
+        let updated = self.guaranteed_update(&target, &update).await?;
+        Ok(render::object(row, 200, updated.body, call.format.shape)?.with_warnings(updated.warnings))
     }
 }

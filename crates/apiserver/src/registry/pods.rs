@@ -19,12 +19,12 @@ use crate::registry::conditions::set_condition;
 use crate::registry::create::created_status;
 use crate::registry::delete::check_preconditions;
 use crate::registry::options::DeleteOptions;
-use crate::registry::read::target;
+use crate::registry::read::object_key;
 use crate::registry::strategy::Strategy;
 use crate::registry::unstored::posted_attributes;
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::Call;
-use crate::resources::{Row, failure};
+use crate::resources::{ResourceRow, failure};
 use crate::storage::{KeyScope, ObjectKey, VersionMatch};
 
 /// When to ask again for an eviction while its budget is still being looked at, in seconds.
@@ -37,26 +37,27 @@ impl Strategy for PodStrategy {
     fn grace_period_s(&self, pod: &Value, options: &DeleteOptions) -> Option<i64> {
         let own =
             pod.pointer("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64).unwrap_or_default();
-        let unplaced = pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default().is_empty();
+        let is_unscheduled =
+            pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default().is_empty();
         let phase = pod.pointer("/status/phase").and_then(Value::as_str).unwrap_or_default();
         Some(match options.grace_period_s.unwrap_or(own) {
-            _ if unplaced || matches!(phase, "Failed" | "Succeeded") => 0,
+            _ if is_unscheduled || matches!(phase, "Failed" | "Succeeded") => 0,
             seconds if seconds < 0 => 1,
             seconds => seconds,
         })
     }
 
-    fn answer<'a>(
+    fn handle_virtual<'a>(
         &self,
         registry: &'a Registry,
-        row: &'a Arc<Row>,
+        row: &'a Arc<ResourceRow>,
         subresource: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
-        let part = subresource?;
-        match &*part.name {
-            "binding" => Some(Box::pin(registry.bind(row, part, call))),
-            "eviction" => Some(Box::pin(registry.evict(row, part, call))),
+        let sub = subresource?;
+        match &*sub.name {
+            "binding" => Some(Box::pin(registry.bind(row, sub, call))),
+            "eviction" => Some(Box::pin(registry.evict(row, sub, call))),
             _ => None,
         }
     }
@@ -73,24 +74,24 @@ impl ObjectUpdate for CountDisruption<'_> {
         let status =
             |key: &str| stored.pointer(&format!("/status/{key}")).and_then(Value::as_i64).unwrap_or_default();
         if status("observedGeneration") < meta::generation(stored) {
-            let why = format!(
+            let message = format!(
                 "The disruption budget {} is still being processed by the server.",
                 meta::name(stored)
             );
-            return Err(over_budget(why, EVICTION_RETRY_S));
+            return Err(over_budget(message, EVICTION_RETRY_S));
         }
         let allowed = status("disruptionsAllowed");
         if allowed < 0 {
-            return Err(overdrawn(meta::name(stored)));
+            return Err(negative_budget(meta::name(stored)));
         }
         if allowed == 0 {
-            let why = format!(
+            let message = format!(
                 "The disruption budget {} needs {} healthy pods and has {} currently",
                 meta::name(stored),
                 status("desiredHealthy"),
                 status("currentHealthy")
             );
-            return Err(over_budget(why, 0));
+            return Err(over_budget(message, 0));
         }
         let mut budget = stored.clone();
         budget["status"]["disruptionsAllowed"] = json!(allowed - 1);
@@ -104,20 +105,24 @@ impl ObjectUpdate for CountDisruption<'_> {
     }
 }
 
-fn over_budget(why: String, retry_after_s: u32) -> Status {
+fn over_budget(message: String, retry_after_s: u32) -> Status {
     let what = "Cannot evict pod as it would violate the pod's disruption budget.";
-    Status::too_many_requests(what, retry_after_s).with_cause("DisruptionBudget", why, "")
+    Status::too_many_requests(what, retry_after_s).with_cause("DisruptionBudget", message, "")
 }
 
-fn overdrawn(budget: &str) -> Status {
-    let why = "pdb disruptions allowed is negative";
-    let cause = format!("The disruption budget {budget} does not allow evicting pods currently: {why}");
-    Status::forbidden("policy", "poddisruptionbudget", budget, why).with_cause("DisruptionBudget", cause, "")
+fn negative_budget(budget: &str) -> Status {
+    let message = "pdb disruptions allowed is negative";
+    let cause = format!("The disruption budget {budget} does not allow evicting pods currently: {message}");
+    Status::forbidden("policy", "poddisruptionbudget", budget, message).with_cause(
+        "DisruptionBudget",
+        cause,
+        "",
+    )
 }
 
 /// Says of a pod that it goes because somebody evicts it.
 struct MarkEvicted<'a> {
-    row: &'a Row,
+    row: &'a ResourceRow,
     options: &'a DeleteOptions,
     now: Timestamp,
 }
@@ -139,7 +144,7 @@ impl Registry {
     /// that this has made.
     async fn mark_evicted(
         &self,
-        row: &Arc<Row>,
+        row: &Arc<ResourceRow>,
         key: &ObjectKey,
         user: &UserInfo,
         mut options: DeleteOptions,
@@ -147,11 +152,11 @@ impl Registry {
         if options.dry_run {
             return Ok(options);
         }
-        let target = UpdateTarget::of_server(row, key, user, false);
+        let target = UpdateTarget::for_server(row, key, user, false);
         let mark_evicted = MarkEvicted { row, options: &options, now: crate::clock::now() };
-        let changed = self.change(&target, &mark_evicted).await?;
+        let updated = self.guaranteed_update(&target, &mark_evicted).await?;
         if options.resource_version.is_some() {
-            let pod: Value = serde_json::from_slice(&changed.body).map_err(Status::internal)?;
+            let pod: Value = serde_json::from_slice(&updated.body).map_err(Status::internal)?;
             options.resource_version = Some(meta::resource_version(&pod).to_owned());
         }
         Ok(options)
@@ -160,21 +165,21 @@ impl Registry {
     /// POST of an Eviction to a pod.
     pub(super) async fn evict(
         &self,
-        row: &Arc<Row>,
-        part: &Subresource,
+        row: &Arc<ResourceRow>,
+        sub: &Subresource,
         call: &Call,
     ) -> Result<Reply, Status> {
-        let Decoded { value: mut eviction, warnings } = bodies::part(row, part, call)?;
-        let key = target(row, call)?;
+        let Decoded { value: mut eviction, warnings } = bodies::subresource(row, sub, call)?;
+        let key = object_key(row, call)?;
         if meta::name(&eviction) != key.name() {
             return Err(Status::bad_request("name in URL does not match name in Eviction object"));
         }
-        let said = call.write_options();
-        let attributes = posted_attributes(row, "eviction", key.name(), call, &said);
+        let write_options = call.write_options();
+        let attributes = posted_attributes(row, "eviction", key.name(), call, &write_options);
         self.0.admission.admit(&attributes, &mut eviction).await?;
         self.0.admission.validate(&attributes, &eviction).await?;
         let mut options = match eviction.get("deleteOptions") {
-            Some(options) => DeleteOptions::of_body(options)?,
+            Some(options) => DeleteOptions::from_body(options)?,
             None => DeleteOptions::default(),
         };
         options.dry_run |= call.dry_run;
@@ -193,7 +198,7 @@ impl Registry {
         }
         let options = self.mark_evicted(row, &key, &call.user, options).await?;
         self.delete_object(row, &key, &call.user, &options).await?;
-        Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.notes.into_warnings()))
+        Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
     }
 
     /// Counts the disruption of a pod against its budget. Answers a refusal that, as from
@@ -208,7 +213,7 @@ impl Registry {
         let namespace = meta::namespace(pod);
         let index = self.resources();
         let Some(row) = index.find("policy", "v1", "poddisruptionbudgets") else { return Ok(None) };
-        let budgets = self.0.lister.newest(row, KeyScope::Namespace(namespace.to_owned())).await?;
+        let budgets = self.0.lister.list_latest(row, KeyScope::Namespace(namespace.to_owned())).await?;
         let mut matching = budgets.iter().filter(|budget| {
             let selector = budget.value().and_then(|value| value.pointer("/spec/selector").cloned());
             selector.and_then(|s| LabelSelector::from_json(&s).ok()).is_some_and(|s| s.matches_object(pod))
@@ -219,12 +224,12 @@ impl Registry {
                 "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
             )));
         }
-        if !is_ready(pod) && budget.value().is_some_and(|value| spares_unhealthy(&value)) {
+        if !is_ready(pod) && budget.value().is_some_and(|value| allows_unhealthy_eviction(&value)) {
             return Ok(None);
         }
         let key = row.key(namespace, budget.name())?;
-        let target = UpdateTarget::of_server(row, &key, user, dry_run);
-        self.change(&target, &CountDisruption { pod: pod_key.name(), now: crate::clock::now() })
+        let target = UpdateTarget::for_server(row, &key, user, dry_run);
+        self.guaranteed_update(&target, &CountDisruption { pod: pod_key.name(), now: crate::clock::now() })
             .await
             .map(|_| None)
     }
@@ -237,12 +242,12 @@ fn is_ready(pod: &Value) -> bool {
 
 /// Whether a budget lets pods go that are not ready without counting them: always where its policy
 /// says so, otherwise while its other pods are enough.
-fn spares_unhealthy(budget: &Value) -> bool {
+fn allows_unhealthy_eviction(budget: &Value) -> bool {
     let policy = budget.pointer("/spec/unhealthyPodEvictionPolicy").and_then(Value::as_str);
     let status =
         |key: &str| budget.pointer(&format!("/status/{key}")).and_then(Value::as_i64).unwrap_or_default();
-    let wanted = status("desiredHealthy");
-    policy == Some("AlwaysAllow") || (wanted > 0 && status("currentHealthy") >= wanted)
+    let desired = status("desiredHealthy");
+    policy == Some("AlwaysAllow") || (desired > 0 && status("currentHealthy") >= desired)
 }
 
 /// Whether evicting a pod is a disruption: not when it does not run or is going anyway.
@@ -261,10 +266,10 @@ mod tests {
             json!({"spec": {"unhealthyPodEvictionPolicy": policy},
                 "status": {"currentHealthy": healthy, "desiredHealthy": 2, "disruptionsAllowed": 0}})
         };
-        assert!(spares_unhealthy(&budget("IfHealthyBudget", 2)));
-        assert!(!spares_unhealthy(&budget("IfHealthyBudget", 1)));
-        assert!(spares_unhealthy(&budget("AlwaysAllow", 1)));
-        assert!(!spares_unhealthy(&json!({"spec": {}, "status": {}})), "not counted yet");
+        assert!(allows_unhealthy_eviction(&budget("IfHealthyBudget", 2)));
+        assert!(!allows_unhealthy_eviction(&budget("IfHealthyBudget", 1)));
+        assert!(allows_unhealthy_eviction(&budget("AlwaysAllow", 1)));
+        assert!(!allows_unhealthy_eviction(&json!({"spec": {}, "status": {}})), "not counted yet");
         assert!(is_ready(&json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})));
         assert!(!is_ready(&json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}})));
     }
@@ -273,9 +278,9 @@ mod tests {
     fn budgets_say_when_nothing_is_left() {
         let count_disruption = CountDisruption { pod: "p", now: Timestamp::UNIX_EPOCH };
         let budget = |left: i64| json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": left}});
-        let used = count_disruption.apply(&budget(1)).map(|wanted| wanted.object).unwrap();
+        let used = count_disruption.apply(&budget(1)).map(|desired| desired.object).unwrap();
         assert_eq!(used["status"]["conditions"][0]["reason"], "InsufficientPods");
-        let roomy = count_disruption.apply(&budget(2)).map(|wanted| wanted.object).unwrap();
+        let roomy = count_disruption.apply(&budget(2)).map(|desired| desired.object).unwrap();
         assert!(roomy["status"].get("conditions").is_none());
         assert_eq!(count_disruption.apply(&budget(-1)).err().unwrap().code, 403);
     }
@@ -284,7 +289,7 @@ mod tests {
     fn a_budget_is_used_up() {
         let count_disruption = CountDisruption { pod: "p", now: Timestamp::UNIX_EPOCH };
         let budget = json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": 1}});
-        let used = count_disruption.apply(&budget).map(|wanted| wanted.object).unwrap();
+        let used = count_disruption.apply(&budget).map(|desired| desired.object).unwrap();
         assert!(used["status"]["disruptedPods"]["p"].is_string());
         let retry = |budget: &Value| {
             let refusal = count_disruption.apply(budget).err().unwrap();

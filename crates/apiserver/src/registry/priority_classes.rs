@@ -10,8 +10,8 @@ pub(super) struct PriorityClassStrategy;
 impl Strategy for PriorityClassStrategy {
     fn check_delete(&self, name: &str) -> Result<(), Status> {
         if kinds::is_system_class(name) {
-            let why = "this is a system priority class and cannot be deleted";
-            return Err(Status::forbidden("scheduling.k8s.io", "priorityclasses", name, why));
+            let message = "this is a system priority class and cannot be deleted";
+            return Err(Status::forbidden("scheduling.k8s.io", "priorityclasses", name, message));
         }
         Ok(())
     }

@@ -19,20 +19,20 @@ use tokio::sync::{Mutex, MutexGuard};
 use crate::registry::strategy::Strategy;
 use crate::registry::{Registry, fields};
 use crate::request::MANAGER;
-use crate::resources::{InternalObject, Row, failure};
+use crate::resources::{InternalObject, ResourceRow, failure};
 use crate::storage::{self, Codec as _, Object, ObjectKey, Transaction, TxnOutcome};
 
 /// Locks that namespaces share.
-const TURNS: usize = 64;
+const LOCK_STRIPES: usize = 64;
 /// How often a count that was overtaken begins again.
 const ATTEMPTS_MAX: usize = 10;
 /// When a new quota, or one with new limits, is counted once more. Every write that began without knowing
 /// it has ended by then: none waits so long for the store.
-const COUNTED_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const RESYNC_DELAY: Duration = Duration::from_secs(10);
 
 /// Writes to namespaces with quotas take turns, so that those of one master never contend in the
 /// store.
-pub(super) struct NamespaceLocks([Mutex<()>; TURNS]);
+pub(super) struct NamespaceLocks([Mutex<()>; LOCK_STRIPES]);
 
 impl Default for NamespaceLocks {
     fn default() -> Self {
@@ -41,9 +41,9 @@ impl Default for NamespaceLocks {
 }
 
 impl NamespaceLocks {
-    async fn take(&self, namespace: &str) -> MutexGuard<'_, ()> {
+    async fn lock(&self, namespace: &str) -> MutexGuard<'_, ()> {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(namespace);
-        self.0[hash as usize % TURNS].lock().await
+        self.0[hash as usize % LOCK_STRIPES].lock().await
     }
 }
 
@@ -67,7 +67,7 @@ impl Registry {
         if namespace.is_empty() || !self.0.charges_quotas {
             return Ok(Vec::new());
         }
-        self.0.lister.cached_in("", "resourcequotas", namespace).await
+        self.0.lister.list_in("", "resourcequotas", namespace).await
     }
 
     /// Whether objects of a namespace are counted by a quota.
@@ -80,9 +80,9 @@ impl Registry {
     ///
     /// # Errors
     /// 403 when there is not enough left.
-    pub(super) async fn charge(
+    pub(super) async fn charge_quotas(
         &self,
-        row: &Row,
+        row: &ResourceRow,
         old: Option<&Value>,
         new: Option<&Value>,
         transaction: &mut Transaction,
@@ -90,42 +90,43 @@ impl Registry {
         let Some(object) = new.or(old) else { return Ok(None) };
         let (namespace, kind) = (meta::namespace(object), (&*row.stored.group, &*row.stored.plural));
         let now = crate::clock::now();
-        let is_too_high = old.is_some_and(|old| quota::is_counted_too_high(kind.1, old, now));
-        let mut concerned = Vec::new();
+        let is_too_high = old.is_some_and(|old| quota::is_usage_stale(kind.1, old, now));
+        let mut affected = Vec::new();
         for quota in self.quotas(namespace).await? {
             let is_itself = row.is("", "resourcequotas") && quota.name() == meta::name(object);
             let Some(value) = quota.value().filter(|_| !is_itself) else { continue };
             let is_new = old.is_none() && row.is("", "pods");
-            if let Some(why) = new.filter(|_| is_new).and_then(|pod| quota::missing_requirements(&value, pod))
+            if let Some(message) =
+                new.filter(|_| is_new).and_then(|pod| quota::missing_requirements(&value, pod))
             {
-                return Err(forbidden(row, object, &why));
+                return Err(forbidden(row, object, &message));
             }
             if is_too_high || !matches!(quota::status_after_change(&value, kind, old, new, now), Ok(None)) {
-                concerned.push(quota.name().to_owned());
+                affected.push(quota.name().to_owned());
             }
         }
-        if concerned.is_empty() {
+        if affected.is_empty() {
             return Ok(None);
         }
-        let turn = self.0.quotas.take(namespace).await;
-        for name in concerned {
+        let guard = self.0.quota_locks.lock(namespace).await;
+        for name in affected {
             let Some((revision, mut quota)) = self.stored_quota(namespace, &name).await? else { continue };
             let status = match quota::status_after_change(&quota, kind, old, new, now) {
                 Ok(status) if !is_too_high => status,
                 _ => {
                     // Boxed, since hardly any write comes here.
-                    quota["status"] = Box::pin(self.count(&quota)).await?;
-                    let settled = quota::status_after_change(&quota, kind, old, new, now);
-                    let settled = settled.map_err(|why| forbidden(row, object, &why))?;
-                    settled.or_else(|| quota.get("status").cloned())
+                    quota["status"] = Box::pin(self.calculate_usage(&quota)).await?;
+                    let charged = quota::status_after_change(&quota, kind, old, new, now);
+                    let charged = charged.map_err(|message| forbidden(row, object, &message))?;
+                    charged.or_else(|| quota.get("status").cloned())
                 }
             };
             if let Some(status) = status {
-                let (key, value) = self.with_status(quota, status)?;
+                let (key, value) = self.encode_quota_status(quota, status)?;
                 transaction.replace(key, revision, value);
             }
         }
-        Ok(Some(turn))
+        Ok(Some(guard))
     }
 
     /// A quota as it is in the store, and the revision of its last change.
@@ -140,7 +141,11 @@ impl Registry {
     }
 
     /// A quota with another status, ready to be written: key and value.
-    fn with_status(&self, quota: Value, status: Value) -> Result<(bytes::Bytes, bytes::Bytes), Status> {
+    fn encode_quota_status(
+        &self,
+        quota: Value,
+        status: Value,
+    ) -> Result<(bytes::Bytes, bytes::Bytes), Status> {
         let index = self.resources();
         let row = index.find_stored("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
         let quota = InternalObject(quota);
@@ -153,43 +158,43 @@ impl Registry {
     }
 
     /// The status that a quota has when everything is counted anew.
-    async fn count(&self, quota: &Value) -> Result<Value, Status> {
+    async fn calculate_usage(&self, quota: &Value) -> Result<Value, Status> {
         let mut objects = Vec::new();
         for (group, plural) in quota::kinds(quota) {
-            let found = self.0.lister.newest_in(&group, &plural, meta::namespace(quota)).await?;
+            let found = self.0.lister.list_latest_in(&group, &plural, meta::namespace(quota)).await?;
             let values = found.iter().filter_map(|object| object.value());
             objects.extend(values.map(|value| (group.clone(), plural.clone(), value)));
         }
         let objects = objects.iter().map(|(group, plural, object)| (&**group, &**plural, object));
-        Ok(quota::count(quota, objects, crate::clock::now()))
+        Ok(quota::compute_status(quota, objects, crate::clock::now()))
     }
 
     /// Counts a quota of which only the limits are known, beside the request that made it so; and once more
     /// when everybody knows it.
     fn quota_changed(&self, quota: &Value) {
-        if quota::is_counted(quota) {
+        if quota::is_status_current(quota) {
             return;
         }
         let (registry, quota) = (self.clone(), quota.clone());
         tokio::spawn(async move {
             let (namespace, name) = (meta::namespace(&quota), meta::name(&quota));
-            let tell = |status: Status| {
+            let log_error = |status: Status| {
                 tracing::warn!(namespace, name, %status, "a quota could not be counted; its next use tries again");
             };
-            registry.count_stored(namespace, name, false).await.unwrap_or_else(tell);
+            registry.sync_quota(namespace, name, false).await.unwrap_or_else(log_error);
             // Who only waits does not keep the registry, and so the store, from ending.
-            let left = Arc::downgrade(&registry.0);
+            let weak = Arc::downgrade(&registry.0);
             drop(registry);
-            tokio::time::sleep(COUNTED_AGAIN_AFTER).await;
-            if let Some(inner) = left.upgrade() {
-                Self(inner).count_stored(namespace, name, true).await.unwrap_or_else(tell);
+            tokio::time::sleep(RESYNC_DELAY).await;
+            if let Some(inner) = weak.upgrade() {
+                Self(inner).sync_quota(namespace, name, true).await.unwrap_or_else(log_error);
             }
         });
     }
 
     /// Counts the quotas that a master which stopped has left uncounted.
-    pub(super) async fn count_new_quotas(&self) {
-        match self.0.lister.everything("", "resourcequotas").await {
+    pub(super) async fn sync_new_quotas(&self) {
+        match self.0.lister.list("", "resourcequotas").await {
             Ok(quotas) => {
                 quotas.iter().filter_map(|one| one.value()).for_each(|one| self.quota_changed(&one))
             }
@@ -200,18 +205,18 @@ impl Registry {
     }
 
     /// Counts a quota, if it was not; or `again`.
-    pub(super) async fn count_stored(&self, namespace: &str, name: &str, again: bool) -> Result<(), Status> {
-        let _turn = self.0.quotas.take(namespace).await;
+    pub(super) async fn sync_quota(&self, namespace: &str, name: &str, force: bool) -> Result<(), Status> {
+        let _guard = self.0.quota_locks.lock(namespace).await;
         for _ in 0..ATTEMPTS_MAX {
             let Some((revision, quota)) = self.stored_quota(namespace, name).await? else { return Ok(()) };
-            if quota::is_counted(&quota) && !again {
+            if quota::is_status_current(&quota) && !force {
                 return Ok(());
             }
-            let status = self.count(&quota).await?;
+            let status = self.calculate_usage(&quota).await?;
             if quota.get("status") == Some(&status) {
                 return Ok(());
             }
-            let (key, value) = self.with_status(quota, status)?;
+            let (key, value) = self.encode_quota_status(quota, status)?;
             if let TxnOutcome::Committed(_) = storage::put(&*self.0.storage.kv, key, revision, value).await? {
                 return Ok(());
             }
@@ -220,6 +225,6 @@ impl Registry {
     }
 }
 
-fn forbidden(row: &Row, object: &Value, why: &str) -> Status {
-    Status::forbidden(&row.resource.group, &row.resource.plural, meta::name(object), why)
+fn forbidden(row: &ResourceRow, object: &Value, message: &str) -> Status {
+    Status::forbidden(&row.resource.group, &row.resource.plural, meta::name(object), message)
 }

@@ -9,32 +9,32 @@ use crate::registry::render::{self, ListMeta};
 use crate::registry::selection::{self, Selection};
 use crate::registry::{Registry, Reply, options, strategy};
 use crate::request::{Call, ListOptions};
-use crate::resources::{Row, failure};
+use crate::resources::{ResourceRow, failure};
 use crate::storage::{Object, ObjectKey, TxnOutcome, VersionMatch};
 
 impl Registry {
     /// GET of one object.
-    pub(super) async fn get(&self, row: &Arc<Row>, call: &Call) -> Result<Reply, Status> {
+    pub(super) async fn get(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         if call.info.query.flag("export") == Some(true) {
             return Err(Status::bad_request(
                 "the export parameter, deprecated since v1.14, is no longer supported",
             ));
         }
-        let at = match call.info.query.non_empty("resourceVersion") {
+        let version_match = match call.info.query.non_empty("resourceVersion") {
             None => VersionMatch::MostRecent,
             Some(text) => match options::parse_version(text)? {
                 0 => VersionMatch::Any,
                 version => VersionMatch::NotOlderThan(version),
             },
         };
-        let key = target(row, call)?;
-        let object = self.0.storage.get(&row.stored, &key, at).await?;
+        let key = object_key(row, call)?;
+        let object = self.0.storage.get(&row.stored, &key, version_match).await?;
         let object = object.ok_or_else(|| failure::object_not_found(row, key.name()))?;
         render::cached_object(row, &object, call.format.shape)
     }
 
     /// Waits until the cache has the write of an object, if the admission of others reads its kind.
-    pub(super) async fn wait_until_cached(&self, row: &Row, outcome: &TxnOutcome) {
+    pub(super) async fn wait_until_cached(&self, row: &ResourceRow, outcome: &TxnOutcome) {
         if let TxnOutcome::Committed(revision) = outcome
             && strategy::of(&row.stored).is_read_by_admission
         {
@@ -43,10 +43,10 @@ impl Registry {
     }
 
     /// GET of a collection.
-    pub(super) async fn list(&self, row: &Arc<Row>, call: &Call) -> Result<Reply, Status> {
+    pub(super) async fn list(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let options = call.info.list_options()?;
         options::check_list(&options)?;
-        let selection = selection::of_options(row, namespace_of(row, call), None, &options)?;
+        let selection = selection::from_options(row, namespace_of(row, call), None, &options)?;
         let (objects, meta) = self.list_page(row, &selection, &options).await?;
         render::list(row, &objects, &meta, call.format)
     }
@@ -54,22 +54,23 @@ impl Registry {
     /// What options ask for of the selected objects: everything, or a page.
     pub(super) async fn list_page(
         &self,
-        row: &Row,
+        row: &ResourceRow,
         selection: &Selection,
         options: &ListOptions,
     ) -> Result<(Vec<Arc<Object>>, ListMeta), Status> {
-        let (at, token) = options::list_at(options)?;
+        let (version_match, token) = options::resolve_list_version(options)?;
         let start = token.as_ref().map(|page| page.start.as_str());
         let limit = options::page_size(options);
-        let in_storage = limit.filter(|_| selection.is_by_storage());
-        let page = self.0.storage.list(&row.stored, &selection.stored, at, start, in_storage).await;
+        let storage_limit = limit.filter(|_| selection.is_storage_only());
+        let page =
+            self.0.storage.list(&row.stored, &selection.stored, version_match, start, storage_limit).await;
         let mut page = match page.map_err(Status::from) {
             Err(status) if status.code == 410 => {
                 return Err(token.as_ref().map_or(status, Continue::expired));
             }
             other => other?,
         };
-        if !selection.is_by_storage() {
+        if !selection.is_storage_only() {
             (page.objects, page.more) = selection.select_page(row, page.objects, limit)?;
             page.remaining = None;
         }
@@ -81,7 +82,7 @@ impl Registry {
 }
 
 /// The namespace that a call names; `None` for all, and for cluster-scoped kinds.
-pub(super) fn namespace_of<'a>(row: &Row, call: &'a Call) -> Option<&'a str> {
+pub(super) fn namespace_of<'a>(row: &ResourceRow, call: &'a Call) -> Option<&'a str> {
     if row.resource.is_namespaced() { call.info.namespace.as_deref() } else { None }
 }
 
@@ -89,7 +90,7 @@ pub(super) fn namespace_of<'a>(row: &Row, call: &'a Call) -> Option<&'a str> {
 ///
 /// # Errors
 /// 404 for paths that do not fit the kind's scope, 400 for names that cannot be.
-pub(super) fn target(row: &Row, call: &Call) -> Result<ObjectKey, Status> {
+pub(super) fn object_key(row: &ResourceRow, call: &Call) -> Result<ObjectKey, Status> {
     let name = call.info.name.as_deref().filter(|name| !name.contains('/'));
     let name = name.ok_or_else(failure::resource_not_found)?;
     let namespace = match (row.resource.is_namespaced(), call.info.namespace.as_deref()) {

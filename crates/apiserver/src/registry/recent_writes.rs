@@ -10,7 +10,7 @@ use coracle_api::meta;
 use parking_lot::Mutex;
 
 use crate::registry::strategy;
-use crate::resources::{InternalObject, Row};
+use crate::resources::{InternalObject, ResourceRow};
 use crate::storage::{ObjectKey, Stored};
 
 /// Objects that are remembered: about as many as are on their way at once. A pod takes some 30 KiB, so that they are
@@ -27,7 +27,7 @@ impl RecentWrites {
     /// Remembers an object that was `stored` in this revision. Not a custom resource, which has as many forms as versions.
     pub(super) fn put(
         &self,
-        row: &Row,
+        row: &ResourceRow,
         key: &ObjectKey,
         revision: i64,
         stored: &Stored,

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::registry::reply::{ChunkedDocument, Reply};
 use crate::request::{Encoding, Include, MetaVersion, ObjectFormat, Shape};
-use crate::resources::{InternalObject, Row};
+use crate::resources::{InternalObject, ResourceRow};
 use crate::storage::Object;
 use crate::storage::envelope::write_json;
 
@@ -53,7 +53,7 @@ pub(super) fn parse(json: &[u8]) -> Result<Value, Status> {
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
-pub(super) fn object(row: &Row, code: u16, body: Bytes, shape: Shape) -> Result<Reply, Status> {
+pub(super) fn object(row: &ResourceRow, code: u16, body: Bytes, shape: Shape) -> Result<Reply, Status> {
     Ok(Reply::object(code, encode_as(row, body, shape, true)?))
 }
 
@@ -61,7 +61,7 @@ pub(super) fn object(row: &Row, code: u16, body: Bytes, shape: Shape) -> Result<
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
-pub(super) fn cached_object(row: &Row, object: &Arc<Object>, shape: Shape) -> Result<Reply, Status> {
+pub(super) fn cached_object(row: &ResourceRow, object: &Arc<Object>, shape: Shape) -> Result<Reply, Status> {
     match shape {
         Shape::Object => Ok(Reply::object(200, row.served(object)?.body())),
         _ => self::object(row, 200, object.body(), shape),
@@ -72,11 +72,11 @@ pub(super) fn cached_object(row: &Row, object: &Arc<Object>, shape: Shape) -> Re
 ///
 /// # Errors
 /// 500 when it cannot be written, which does not happen.
-pub(super) fn scale(row: &Row, scale: &Value, shape: Shape) -> Result<Reply, Status> {
+pub(super) fn scale(row: &ResourceRow, scale: &Value, shape: Shape) -> Result<Reply, Status> {
     let (version, include) = match shape {
         Shape::Object => return value(200, scale),
         Shape::Metadata { version } => return value(200, &partial(scale, version)),
-        Shape::Table { version, include } => (version, included(include)),
+        Shape::Table { version, include } => (version, table_include(include)),
     };
     let mut table = if row.is_custom() {
         // The columns of a custom resource are looked for in whatever is shown.
@@ -101,21 +101,21 @@ pub(super) fn value(code: u16, value: &Value) -> Result<Reply, Status> {
 ///
 /// # Errors
 /// 500 when it cannot be written, which does not happen.
-pub(super) fn virtual_object(row: &Row, mut object: Value, shape: Shape) -> Result<Reply, Status> {
+pub(super) fn virtual_object(row: &ResourceRow, mut object: Value, shape: Shape) -> Result<Reply, Status> {
     coracle_api::meta::set_type(&mut object, &row.api_version, &row.resource.kind);
-    let shown = match shape {
+    let served = match shape {
         Shape::Object => object,
         Shape::Metadata { version } => partial(&object, version),
-        Shape::Table { version, include } => table_of(row, &[object], version, include, json!({}), true)?,
+        Shape::Table { version, include } => render_table(row, &[object], version, include, json!({}), true)?,
     };
-    value(200, &shown)
+    value(200, &served)
 }
 
 /// As [`virtual_object`], for a list.
 ///
 /// # Errors
 /// 500 when it cannot be written, which does not happen.
-pub(super) fn virtual_list(row: &Row, objects: &[Value], shape: Shape) -> Result<Reply, Status> {
+pub(super) fn virtual_list(row: &ResourceRow, objects: &[Value], shape: Shape) -> Result<Reply, Status> {
     let (kind, api_version, items) = match shape {
         Shape::Object => (&*row.resource.list_kind, row.api_version.as_str(), json!(objects)),
         Shape::Metadata { version } => {
@@ -123,7 +123,7 @@ pub(super) fn virtual_list(row: &Row, objects: &[Value], shape: Shape) -> Result
             ("PartialObjectMetadataList", version.api_version(), items)
         }
         Shape::Table { version, include } => {
-            return value(200, &table_of(row, objects, version, include, json!({}), true)?);
+            return value(200, &render_table(row, objects, version, include, json!({}), true)?);
         }
     };
     value(200, &json!({"kind": kind, "apiVersion": api_version, "metadata": {}, "items": items}))
@@ -134,12 +134,17 @@ pub(super) fn virtual_list(row: &Row, objects: &[Value], shape: Shape) -> Result
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
-pub(super) fn encode_as(row: &Row, body: Bytes, shape: Shape, columns: bool) -> Result<Bytes, Status> {
+pub(super) fn encode_as(
+    row: &ResourceRow,
+    body: Bytes,
+    shape: Shape,
+    columns: bool,
+) -> Result<Bytes, Status> {
     match shape {
         Shape::Object => return row.served_json(body),
         Shape::Metadata { version } => return Ok(partial_json(&body, version)?.into()),
         Shape::Table { version, include: Include::Metadata } if !row.is_custom() => {
-            let objects = [table::read(&row.resource, &body).map_err(Status::internal)?];
+            let objects = [table::parse_for_rows(&row.resource, &body).map_err(Status::internal)?];
             let meta = json!({"resourceVersion": coracle_api::meta::resource_version(&objects[0])});
             return table_with_metadata(row, &objects, |_| &body, version, meta, columns);
         }
@@ -152,7 +157,7 @@ pub(super) fn encode_as(row: &Row, body: Bytes, shape: Shape, columns: bool) -> 
 /// The Table that `kubectl get` and the console ask for, of a built-in kind. Metadata are half of most objects, so they
 /// are passed on as the text that they are: `stored` gives that of the object with an index.
 fn table_with_metadata<'a>(
-    row: &Row,
+    row: &ResourceRow,
     objects: &[Value],
     stored: impl Fn(usize) -> &'a [u8],
     version: MetaVersion,
@@ -173,10 +178,10 @@ fn table_with_metadata<'a>(
         cells: Vec<Value>,
         #[serde(skip_serializing_if = "Option::is_none")]
         conditions: Option<[Value; 1]>,
-        object: Partial<'a>,
+        object: PartialMetadata<'a>,
     }
     let rows = table::rows(&row.resource, objects, crate::clock::now()).map(|row| {
-        let object = Partial::of(stored(row.index), version)?;
+        let object = PartialMetadata::from_json(stored(row.index), version)?;
         Ok(TableRow { cells: row.cells, conditions: row.condition.map(|only| [only]), object })
     });
     let table = Table {
@@ -193,14 +198,19 @@ fn table_with_metadata<'a>(
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
-pub(super) fn shaped_value(row: &Row, body: &[u8], shape: Shape, columns: bool) -> Result<Value, Status> {
+pub(super) fn shaped_value(
+    row: &ResourceRow,
+    body: &[u8],
+    shape: Shape,
+    columns: bool,
+) -> Result<Value, Status> {
     Ok(match shape {
         Shape::Object => row.to_served(row.decode(body)?)?.0,
         Shape::Metadata { version } => partial(&parse(body)?, version),
         Shape::Table { version, include } => {
             let value = row.decode(body)?.0;
             let meta = json!({"resourceVersion": coracle_api::meta::resource_version(&value)});
-            table_of(row, &[value], version, include, meta, columns)?
+            render_table(row, &[value], version, include, meta, columns)?
         }
     })
 }
@@ -210,7 +220,7 @@ pub(super) fn shaped_value(row: &Row, body: &[u8], shape: Shape, columns: bool) 
 /// # Errors
 /// 500 when an object cannot be parsed.
 pub(super) fn list(
-    row: &Row,
+    row: &ResourceRow,
     objects: &[Arc<Object>],
     meta: &ListMeta,
     format: ObjectFormat,
@@ -224,7 +234,7 @@ pub(super) fn list(
 
 /// Writes objects one after the other, so that no more than one is held as a value.
 fn protobuf_list(
-    row: &Row,
+    row: &ResourceRow,
     objects: &[Arc<Object>],
     meta: &ListMeta,
     shape: Shape,
@@ -234,7 +244,7 @@ fn protobuf_list(
         // A Table is never negotiated as protobuf.
         Shape::Object | Shape::Table { .. } => (row.api_version.as_str(), &*row.resource.list_kind),
     };
-    let list = protobuf::List::of_kind(api_version, kind).map_err(Status::internal)?;
+    let list = protobuf::ListEncoder::for_kind(api_version, kind).map_err(Status::internal)?;
     let mut out = ChunkedDocument::with_capacity(objects.iter().map(|object| object.json().len()).sum());
     let mut item = Vec::new();
     let objects = if shape == Shape::Object { row.served_all(objects)? } else { Cow::Borrowed(objects) };
@@ -251,7 +261,7 @@ fn protobuf_list(
 }
 
 fn json_list(
-    row: &Row,
+    row: &ResourceRow,
     objects: &[Arc<Object>],
     meta: &ListMeta,
     shape: Shape,
@@ -260,7 +270,7 @@ fn json_list(
         Shape::Object => objects_list(row, objects, meta),
         Shape::Metadata { version } => {
             let mut out = ChunkedDocument::with_capacity(objects.len() * 256);
-            open_list(&mut out, "PartialObjectMetadataList", version.api_version(), meta);
+            write_list_header(&mut out, "PartialObjectMetadataList", version.api_version(), meta);
             if objects.is_empty() {
                 // Unlike lists of objects, it has nothing where there is none.
                 out.push(b"null}");
@@ -277,14 +287,14 @@ fn json_list(
             Ok(out)
         }
         Shape::Table { version, include: Include::Metadata } if !row.is_custom() => {
-            let parsed = objects.iter().map(|object| table::read(&row.resource, object.json()));
+            let parsed = objects.iter().map(|object| table::parse_for_rows(&row.resource, object.json()));
             let parsed: Vec<Value> = parsed.collect::<Result<_, _>>().map_err(Status::internal)?;
             let stored = |index: usize| objects[index].json();
             Ok(table_with_metadata(row, &parsed, stored, version, meta.json(), true)?.into())
         }
         Shape::Table { version, include } => {
             let internal: Vec<Value> = row.decode_all(objects)?.into_iter().map(|object| object.0).collect();
-            let table = table_of(row, &internal, version, include, meta.json(), true)?;
+            let table = render_table(row, &internal, version, include, meta.json(), true)?;
             Ok(Bytes::from(serde_json::to_vec(&table).map_err(Status::internal)?).into())
         }
     }
@@ -292,7 +302,11 @@ fn json_list(
 
 /// Joins the prepared bytes of objects. Items of built-in lists leave kind and apiVersion
 /// out, those of custom ones do not: as kube-apiserver writes them.
-fn objects_list(row: &Row, objects: &[Arc<Object>], meta: &ListMeta) -> Result<ChunkedDocument, Status> {
+fn objects_list(
+    row: &ResourceRow,
+    objects: &[Arc<Object>],
+    meta: &ListMeta,
+) -> Result<ChunkedDocument, Status> {
     let bytes: usize = objects.iter().map(|object| object.json().len()).sum();
     let mut out = ChunkedDocument::with_capacity(bytes + 256);
     let mut meta = meta.clone();
@@ -300,17 +314,17 @@ fn objects_list(row: &Row, objects: &[Arc<Object>], meta: &ListMeta) -> Result<C
         // Lists of custom objects say so even where nothing follows.
         meta.continue_token.get_or_insert_default();
     }
-    open_list(&mut out, &row.resource.list_kind, &row.api_version, &meta);
+    write_list_header(&mut out, &row.resource.list_kind, &row.api_version, &meta);
     out.push(b"[");
-    for (at, shown) in row.served_all(objects)?.iter().enumerate() {
+    for (at, served) in row.served_all(objects)?.iter().enumerate() {
         if at > 0 {
             out.push(b",");
         }
         if row.is_custom() {
-            out.push(shown.json());
+            out.push(served.json());
         } else {
             out.push(b"{");
-            out.push(shown.item());
+            out.push(served.item());
         }
     }
     out.push(b"]}");
@@ -318,7 +332,7 @@ fn objects_list(row: &Row, objects: &[Arc<Object>], meta: &ListMeta) -> Result<C
 }
 
 /// Writes a list up to its items.
-fn open_list(out: &mut ChunkedDocument, kind: &str, api_version: &str, meta: &ListMeta) {
+fn write_list_header(out: &mut ChunkedDocument, kind: &str, api_version: &str, meta: &ListMeta) {
     let mut head = Vec::with_capacity(160);
     head.extend_from_slice(b"{\"kind\":");
     write_json(kind, &mut head);
@@ -334,14 +348,14 @@ fn open_list(out: &mut ChunkedDocument, kind: &str, api_version: &str, meta: &Li
 /// collector watches every kind so.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Partial<'a> {
+struct PartialMetadata<'a> {
     kind: &'static str,
     api_version: &'static str,
     metadata: &'a RawValue,
 }
 
-impl<'a> Partial<'a> {
-    fn of(object: &'a [u8], version: MetaVersion) -> Result<Self, Status> {
+impl<'a> PartialMetadata<'a> {
+    fn from_json(object: &'a [u8], version: MetaVersion) -> Result<Self, Status> {
         const METADATA: &[u8] = b"\"metadata\":";
         // Only kind and apiVersion stand before it.
         let at = object.windows(METADATA.len()).position(|window| window == METADATA);
@@ -353,7 +367,7 @@ impl<'a> Partial<'a> {
 }
 
 fn partial_json(object: &[u8], version: MetaVersion) -> Result<Vec<u8>, Status> {
-    let partial = Partial::of(object, version)?;
+    let partial = PartialMetadata::from_json(object, version)?;
     let mut out = Vec::with_capacity(partial.metadata.get().len() + 96);
     write_json(&partial, &mut out);
     Ok(out)
@@ -365,15 +379,15 @@ fn partial(object: &Value, version: MetaVersion) -> Value {
     partial
 }
 
-fn table_of(
-    row: &Row,
+fn render_table(
+    row: &ResourceRow,
     objects: &[Value],
     version: MetaVersion,
     include: Include,
     meta: Value,
     columns: bool,
 ) -> Result<Value, Status> {
-    let mut table = table::render(&row.resource, objects, crate::clock::now(), included(include));
+    let mut table = table::render(&row.resource, objects, crate::clock::now(), table_include(include));
     table["apiVersion"] = json!(version.api_version());
     table["metadata"] = meta;
     if !columns {
@@ -397,7 +411,7 @@ fn table_of(
     Ok(table)
 }
 
-fn included(include: Include) -> table::Include {
+fn table_include(include: Include) -> table::Include {
     match include {
         Include::None => table::Include::None,
         Include::Metadata => table::Include::Metadata,
@@ -411,7 +425,7 @@ fn included(include: Include) -> table::Include {
 /// 500 for an object that has no protobuf form, when that was negotiated.
 pub(super) fn event(kind: &str, object: &Value, encoding: Encoding) -> Result<Bytes, Status> {
     if encoding == Encoding::Protobuf {
-        let sealed = protobuf::seal(object).map_err(Status::internal)?;
+        let sealed = protobuf::encode_object(object).map_err(Status::internal)?;
         return Ok(protobuf::watch_event(kind, &sealed).into());
     }
     let mut frame = serde_json::to_vec(&json!({"type": kind, "object": object})).map_err(Status::internal)?;
@@ -425,7 +439,7 @@ pub(super) fn event(kind: &str, object: &Value, encoding: Encoding) -> Result<By
 /// # Errors
 /// 500 when there is no way to the form that clients see, which does not happen.
 pub(super) fn bookmark(
-    row: &Row,
+    row: &ResourceRow,
     revision: i64,
     ends_initial_events: bool,
     shape: Shape,
@@ -441,7 +455,7 @@ pub(super) fn bookmark(
         Shape::Metadata { version } => Ok(partial(&object, version)),
         Shape::Table { version, include } => {
             let meta = json!({"resourceVersion": revision.to_string()});
-            table_of(row, &[object], version, include, meta, columns)
+            render_table(row, &[object], version, include, meta, columns)
         }
     }
 }

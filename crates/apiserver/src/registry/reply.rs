@@ -7,7 +7,7 @@ use crate::request::Encoding;
 
 /// Pieces of a list are joined up to this size, in bytes: large enough that a piece costs
 /// nothing to frame, small enough that a list of gigabytes is never one allocation.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The frames of a watch in the encoding that the call negotiated: each one or more events, JSON
 /// with a line feed after it or protobuf with its length before it. The stream ends when the watch
@@ -63,56 +63,56 @@ impl Reply {
 /// A document in a few pieces, so that long lists need no single allocation.
 #[derive(Debug, Clone, Default)]
 pub struct ChunkedDocument {
-    done: Vec<Bytes>,
-    open: BytesMut,
+    chunks: Vec<Bytes>,
+    current: BytesMut,
 }
 
 impl ChunkedDocument {
     /// Room for about `bytes`.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
-        Self { done: Vec::new(), open: BytesMut::with_capacity(bytes.min(PIECE_BYTES)) }
+        Self { chunks: Vec::new(), current: BytesMut::with_capacity(bytes.min(CHUNK_BYTES)) }
     }
 
     /// Appends text.
     pub fn push(&mut self, text: &[u8]) {
-        self.open.extend_from_slice(text);
-        if self.open.len() >= PIECE_BYTES {
-            let piece = std::mem::replace(&mut self.open, BytesMut::with_capacity(PIECE_BYTES));
-            self.done.push(piece.freeze());
+        self.current.extend_from_slice(text);
+        if self.current.len() >= CHUNK_BYTES {
+            let chunk = std::mem::replace(&mut self.current, BytesMut::with_capacity(CHUNK_BYTES));
+            self.chunks.push(chunk.freeze());
         }
     }
 
     /// Puts bytes before everything that was pushed.
     pub fn prepend(&mut self, head: Bytes) {
-        self.done.insert(0, head);
+        self.chunks.insert(0, head);
     }
 
     /// Length of the document in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.done.iter().map(Bytes::len).sum::<usize>() + self.open.len()
+        self.chunks.iter().map(Bytes::len).sum::<usize>() + self.current.len()
     }
 
     /// The pieces, in order.
     #[must_use]
     pub fn into_vec(mut self) -> Vec<Bytes> {
-        if !self.open.is_empty() {
-            self.done.push(self.open.freeze());
+        if !self.current.is_empty() {
+            self.chunks.push(self.current.freeze());
         }
-        self.done
+        self.chunks
     }
 
     /// The whole document in one piece; copies only when there are several.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
-        let mut pieces = self.into_vec();
-        if pieces.len() == 1 {
-            return pieces.pop().unwrap_or_default();
+        let mut chunks = self.into_vec();
+        if chunks.len() == 1 {
+            return chunks.pop().unwrap_or_default();
         }
-        let mut joined = BytesMut::with_capacity(pieces.iter().map(Bytes::len).sum());
-        for piece in &pieces {
-            joined.extend_from_slice(piece);
+        let mut joined = BytesMut::with_capacity(chunks.iter().map(Bytes::len).sum());
+        for chunk in &chunks {
+            joined.extend_from_slice(chunk);
         }
         joined.freeze()
     }
@@ -120,6 +120,6 @@ impl ChunkedDocument {
 
 impl From<Bytes> for ChunkedDocument {
     fn from(bytes: Bytes) -> Self {
-        Self { done: vec![bytes], open: BytesMut::new() }
+        Self { chunks: vec![bytes], current: BytesMut::new() }
     }
 }

@@ -12,42 +12,42 @@ use tokio_util::sync::CancellationToken;
 
 use crate::registry::{Registry, StartError};
 use crate::resources::StoredKind;
-use crate::storage::encryption::kms::REFRESH_EVERY;
+use crate::storage::encryption::kms::REFRESH_INTERVAL;
 use crate::storage::{self, Codec as _, StorageError, Stored};
 
 /// Values that are read at once.
 const PAGE_KEYS: usize = 500;
 /// How often a key management service is asked at start-up, and with which pauses: it may start at the
 /// same time.
-const FIRST_TRIES: usize = 30;
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const STARTUP_ATTEMPTS_MAX: usize = 30;
+const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Registry {
     /// Gets the keys that services guard, and follows their changes until `shutdown`.
     ///
     /// # Errors
     /// [`StartError::Keys`] when a service does not answer for a while.
-    pub(super) async fn follow_keys(&self, shutdown: CancellationToken) -> Result<(), StartError> {
-        if !self.0.encryption.is_served() {
+    pub(super) async fn start_key_refresh(&self, shutdown: CancellationToken) -> Result<(), StartError> {
+        if !self.0.encryption.has_kms() {
             return Ok(());
         }
         let mut tries = 1;
         self.refresh_keys(Timestamp::now()).await;
         while let Some(why) = self.0.encryption.health_error() {
-            if tries == FIRST_TRIES {
-                return Err(StartError::Keys { why });
+            if tries == STARTUP_ATTEMPTS_MAX {
+                return Err(StartError::Keys { message: why });
             }
             tracing::warn!(why, "waiting for the keys of encryption at rest");
             tries += 1;
-            tokio::time::sleep(FIRST_PAUSE).await;
+            tokio::time::sleep(STARTUP_RETRY_DELAY).await;
             self.refresh_keys(Timestamp::now()).await;
         }
         let registry = self.clone();
         tokio::spawn(shutdown.run_until_cancelled_owned(async move {
             loop {
-                tokio::time::sleep(REFRESH_EVERY).await;
+                tokio::time::sleep(REFRESH_INTERVAL).await;
                 if registry.refresh_keys(Timestamp::now()).await {
-                    registry.seal_anew().await;
+                    registry.reencrypt_all().await;
                 }
                 if let Some(why) = registry.0.encryption.health_error() {
                     tracing::warn!(why, "the keys of encryption at rest may be out of date");
@@ -64,7 +64,7 @@ impl Registry {
 
     /// Writes every value anew that is not sealed as its kind demands now. A value that changes
     /// meanwhile is new already.
-    pub(super) async fn seal_anew(&self) {
+    pub(super) async fn reencrypt_all(&self) {
         let index = self.resources();
         let kinds: BTreeMap<&str, &Arc<StoredKind>> = index
             .rows()
@@ -72,7 +72,7 @@ impl Registry {
             .map(|row| (row.stored.path(), &row.stored))
             .collect();
         for kind in kinds.into_values() {
-            match self.seal_kind(kind).await {
+            match self.reencrypt_kind(kind).await {
                 Ok(0) => {}
                 Ok(count) => tracing::info!(kind = kind.path(), count, "objects are encrypted anew"),
                 Err(status) => {
@@ -82,7 +82,7 @@ impl Registry {
         }
     }
 
-    async fn seal_kind(&self, kind: &StoredKind) -> Result<usize, Status> {
+    async fn reencrypt_kind(&self, kind: &StoredKind) -> Result<usize, Status> {
         let KeyRange::Range(mut from, end) = KeyRange::prefix(kind.prefix().to_owned()) else { return Ok(0) };
         let mut count = 0;
         loop {

@@ -18,7 +18,7 @@ impl Registry {
         if namespace.starts_with("kube-") || namespace.starts_with("coracle-") {
             return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
         }
-        self.0.lister.lookup_newest("", "namespaces", "", namespace).await?;
+        self.0.lister.get_latest("", "namespaces", "", namespace).await?;
         self.remove_services(namespace).await?;
         let index = self.resources();
         let rows = index.rows().filter(|row| row.resource.is_namespaced() && row.resource.is_stored());
@@ -28,12 +28,15 @@ impl Registry {
         // Pods go last, so that their controllers first learn that their owners are gone.
         let pods = kinds.remove_entry(&prefix("", "pods"));
         let deletions = |(prefix, kind): (String, &std::sync::Arc<crate::resources::StoredKind>)| {
-            all_but(&format!("{prefix}{namespace}/"), kept(&kind.group, &kind.plural, namespace))
+            delete_all_except(
+                &format!("{prefix}{namespace}/"),
+                preserved_name(&kind.group, &kind.plural, namespace),
+            )
         };
         let others: Vec<Op> = kinds.into_iter().flat_map(deletions).collect();
         let pods: Vec<Op> = pods.into_iter().flat_map(deletions).collect();
-        for some in others.chunks(TXN_OPS_MAX).chain([&*pods]) {
-            let request = TxnRequest { success: some.to_vec(), ..TxnRequest::default() };
+        for batch in others.chunks(TXN_OPS_MAX).chain([&*pods]) {
+            let request = TxnRequest { success: batch.to_vec(), ..TxnRequest::default() };
             let done = self.0.storage.kv.txn(request).await.map_err(StorageError::from)?;
             self.0.storage.wait_for_cache(done.revision).await;
         }
@@ -44,8 +47,10 @@ impl Registry {
     async fn remove_services(&self, namespace: &str) -> Result<(), Status> {
         let index = self.resources();
         let Some(row) = index.find_stored("", "services") else { return Ok(()) };
-        let services = self.0.lister.newest_in("", "services", namespace).await?;
-        for service in services.iter().filter(|it| kept("", "services", namespace) != Some(it.name())) {
+        let services = self.0.lister.list_latest_in("", "services", namespace).await?;
+        for service in
+            services.iter().filter(|it| preserved_name("", "services", namespace) != Some(it.name()))
+        {
             let key = row.key(namespace, service.name())?;
             let mut found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
             for _ in 0..ATTEMPTS_MAX {
@@ -66,7 +71,7 @@ impl Registry {
 }
 
 /// The object of a kind that the cluster itself puts into a namespace.
-fn kept(group: &str, plural: &str, namespace: &str) -> Option<&'static str> {
+fn preserved_name(group: &str, plural: &str, namespace: &str) -> Option<&'static str> {
     match (group, plural) {
         ("", "serviceaccounts") => Some("default"),
         ("", "configmaps") => Some("kube-root-ca.crt"),
@@ -78,7 +83,7 @@ fn kept(group: &str, plural: &str, namespace: &str) -> Option<&'static str> {
 }
 
 /// Deletes the keys below a prefix that ends with a slash, but for one name.
-fn all_but(prefix: &str, name: Option<&str>) -> Vec<Op> {
+fn delete_all_except(prefix: &str, name: Option<&str>) -> Vec<Op> {
     let key = |rest: &str| Bytes::from(format!("{prefix}{rest}"));
     // The character after the slash.
     let end = Bytes::from(format!("{}0", prefix.trim_end_matches('/')));

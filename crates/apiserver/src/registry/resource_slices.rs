@@ -12,18 +12,18 @@ pub(super) struct ResourceSliceStrategy;
 
 impl Strategy for ResourceSliceStrategy {
     fn prepare_for_create(&self, slice: &mut Value, _: &UserInfo) {
-        date_taints(slice, crate::clock::now());
+        default_time_added(slice, crate::clock::now());
     }
 
     fn prepare_for_update(&self, part: ObjectPart, slice: &mut Value, _: &Value) {
         if part == ObjectPart::Object {
-            date_taints(slice, crate::clock::now());
+            default_time_added(slice, crate::clock::now());
         }
     }
 }
 
 /// Gives taints that do not say since when they are there the time of now.
-fn date_taints(slice: &mut Value, now: Timestamp) {
+fn default_time_added(slice: &mut Value, now: Timestamp) {
     let devices = slice.pointer_mut("/spec/devices").and_then(Value::as_array_mut);
     let taints = devices.into_iter().flatten().filter_map(|device| device.get_mut("taints")?.as_array_mut());
     for taint in taints.flatten().filter_map(Value::as_object_mut) {
@@ -42,7 +42,7 @@ mod tests {
     fn taints_have_a_time() {
         let mut slice =
             json!({"spec": {"devices": [{"taints": [{"key": "a"}, {"key": "b", "timeAdded": "then"}]}]}});
-        date_taints(&mut slice, Timestamp::UNIX_EPOCH);
+        default_time_added(&mut slice, Timestamp::UNIX_EPOCH);
         let taints = &slice["spec"]["devices"][0]["taints"];
         assert_eq!(
             (&taints[0]["timeAdded"], &taints[1]["timeAdded"]),

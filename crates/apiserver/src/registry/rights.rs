@@ -14,11 +14,11 @@ use serde_json::Value;
 use crate::registry::Registry;
 use crate::registry::change::ObjectPart;
 use crate::request::Verb;
-use crate::resources::Row;
+use crate::resources::ResourceRow;
 
 /// A write of an object.
-pub(super) struct Write<'a> {
-    pub(super) row: &'a Row,
+pub(super) struct WriteRequest<'a> {
+    pub(super) row: &'a ResourceRow,
     pub(super) part: ObjectPart,
     /// How it was asked for.
     pub(super) verb: Verb,
@@ -29,8 +29,8 @@ pub(super) struct Write<'a> {
     pub(super) old: Option<&'a Value>,
 }
 
-impl Write<'_> {
-    async fn may(&self, registry: &Registry, verb: &str, target: Target<'_>) -> bool {
+impl WriteRequest<'_> {
+    async fn is_authorized(&self, registry: &Registry, verb: &str, target: Target<'_>) -> bool {
         registry.authorizer().require(self.user, verb, target).await.is_ok()
     }
 
@@ -48,16 +48,16 @@ impl Registry {
     /// # Errors
     /// When the user may not write the object at all, whatever its faults, and when what the decision needs
     /// cannot be read.
-    pub(super) async fn with_rights(
+    pub(super) async fn authorize_fields(
         &self,
-        write: &Write<'_>,
-        faults: FieldErrors,
+        write: &WriteRequest<'_>,
+        validation_errors: FieldErrors,
     ) -> Result<FieldErrors, Status> {
-        grants::check(self, write).await?;
-        let mut errors = devices::refused(self, write).await?;
-        errors.extend(faults);
+        grants::confirm_no_escalation(self, write).await?;
+        let mut errors = devices::forbidden_fields(self, write).await?;
+        errors.extend(validation_errors);
         if errors.is_empty() {
-            errors = parameters::refused(self, write).await?;
+            errors = parameters::forbidden_fields(self, write).await?;
         }
         Ok(errors)
     }

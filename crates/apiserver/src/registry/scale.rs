@@ -12,29 +12,29 @@ use coracle_machinery::decode::{self, FieldValidation};
 use coracle_machinery::{kinds, managed, patch};
 use serde_json::{Value, json};
 
-use crate::registry::apply::{self, Statement};
+use crate::registry::apply::{self, ApplyConfiguration};
 use crate::registry::change::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
-use crate::registry::fields::{self, Managers};
-use crate::registry::patch::{PatchKind, is_apply};
-use crate::registry::read::{namespace_of, target};
+use crate::registry::fields::{self, FieldTracking};
+use crate::registry::patch::{PatchType, is_apply};
+use crate::registry::read::{namespace_of, object_key};
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::{Call, Verb};
-use crate::resources::custom::{at, json_path};
-use crate::resources::{Row, SCALE, ScalePaths, ServedObject, failure};
+use crate::resources::custom::{json_path, value_at};
+use crate::resources::{ResourceRow, SCALE, ScalePaths, ServedObject, failure};
 use crate::storage::VersionMatch;
 
 /// What a request wants of the Scale.
-enum Request {
+enum ScaleWrite {
     Replace(Value),
-    Patch(PatchKind, Bytes),
+    Patch(PatchType, Bytes),
     /// What is applied, and whether conflicts are to be won.
-    Apply(Statement, bool),
+    Apply(ApplyConfiguration, bool),
 }
 
 /// A write of the Scale as a change of the object behind it.
 struct SetScale<'a> {
-    row: &'a Row,
-    request: Request,
+    row: &'a ResourceRow,
+    request: ScaleWrite,
     schema: &'a Schema,
     validation: FieldValidation,
     manager: &'a str,
@@ -44,17 +44,17 @@ struct SetScale<'a> {
 
 impl SetScale<'_> {
     /// Writes down who owns the replicas now.
-    fn settle(&self, stored: &Value, object: &mut Value) -> Result<(), Status> {
+    fn track_ownership(&self, stored: &Value, object: &mut Value) -> Result<(), Status> {
         let own = ["spec".to_owned(), "replicas".to_owned()];
         let path = paths(self.row).map_or(&own[..], |paths| &paths.spec_replicas);
         let writer = fields::writer(self.row, self.manager, "scale");
         match &self.request {
-            Request::Apply(stated, force) => {
-                let states =
-                    stated.value.pointer("/spec/replicas").is_some_and(|replicas| !replicas.is_null());
-                managed::apply_scale(stored, object, path, states, &writer, *force)
+            ScaleWrite::Apply(applied, force) => {
+                let sets_replicas =
+                    applied.value.pointer("/spec/replicas").is_some_and(|replicas| !replicas.is_null());
+                managed::apply_scale(stored, object, path, sets_replicas, &writer, *force)
             }
-            Request::Replace(_) | Request::Patch(..) => {
+            ScaleWrite::Replace(_) | ScaleWrite::Patch(..) => {
                 managed::update_scale(stored, object, path, &writer);
                 Ok(())
             }
@@ -64,25 +64,26 @@ impl SetScale<'_> {
 
 impl ObjectUpdate for SetScale<'_> {
     fn apply(&self, stored: &Value) -> Result<UpdatedObject, Status> {
-        let UpdatedObject { object: mut wanted, warnings } = match &self.request {
-            Request::Replace(scale) => UpdatedObject::from(scale.clone()),
-            Request::Patch(kind, body) => {
+        let UpdatedObject { object: mut desired, warnings } = match &self.request {
+            ScaleWrite::Replace(scale) => UpdatedObject::from(scale.clone()),
+            ScaleWrite::Patch(kind, body) => {
                 kind.apply(&scale_of(self.row, stored), body, self.schema, &gvk(), self.validation)?
             }
-            Request::Apply(statement, _) => {
-                let stated = &statement.value;
-                managed::check_statement(stated, self.schema, &gvk())?;
-                let mut scale = patch::merge(&scale_of(self.row, stored), stated)?;
-                decode::merged(&mut scale, self.schema).map_err(|why| managed::unfit(&scale, &why))?;
-                statement.check_strictly()?;
+            ScaleWrite::Apply(configuration, _) => {
+                let applied = &configuration.value;
+                managed::check_applied(applied, self.schema, &gvk())?;
+                let mut scale = patch::merge(&scale_of(self.row, stored), applied)?;
+                decode::merged(&mut scale, self.schema)
+                    .map_err(|why| managed::conversion_failure(&scale, &why))?;
+                configuration.check_strict()?;
                 UpdatedObject::from(scale)
             }
         };
-        bodies::ensure_namespace(&mut wanted, self.namespace)?;
-        bodies::check_name(&wanted, self.name)?;
+        bodies::ensure_namespace(&mut desired, self.namespace)?;
+        bodies::check_name(&desired, self.name)?;
         if let Some(paths) = paths(self.row)
             && let Some(replicas) =
-                wanted.pointer("/spec/replicas").and_then(Value::as_i64).filter(|n| *n < 0)
+                desired.pointer("/spec/replicas").and_then(Value::as_i64).filter(|n| *n < 0)
         {
             let path = json_path(&paths.spec_replicas);
             let error = FieldError::invalid(path, replicas, "should be a non-negative integer");
@@ -93,19 +94,19 @@ impl ObjectUpdate for SetScale<'_> {
                 vec![error],
             ));
         }
-        let errors = kinds::validate_scale(&wanted);
+        let errors = kinds::validate_scale(&desired);
         if !errors.is_empty() {
             return Err(Status::invalid("autoscaling", "Scale", self.name, errors));
         }
-        let (uid, own) = (meta::uid(&wanted), meta::uid(stored));
+        let (uid, own) = (meta::uid(&desired), meta::uid(stored));
         if !uid.is_empty() && uid != own {
-            let part = if matches!(self.request, Request::Replace(_)) { "" } else { "/scale" };
-            return Err(failure::other_uid(self.row, part, self.name, uid, own));
+            let subresource = if matches!(self.request, ScaleWrite::Replace(_)) { "" } else { "/scale" };
+            return Err(failure::uid_mismatch(self.row, subresource, self.name, uid, own));
         }
         let mut object = stored.clone();
-        set_scale(self.row, &mut object, &wanted);
-        self.settle(stored, &mut object)?;
-        let version = meta::resource_version(&wanted);
+        set_scale(self.row, &mut object, &desired);
+        self.track_ownership(stored, &mut object)?;
+        let version = meta::resource_version(&desired);
         meta::set(
             &mut object,
             "resourceVersion",
@@ -117,44 +118,47 @@ impl ObjectUpdate for SetScale<'_> {
 
 impl Registry {
     /// GET, PUT or PATCH of a scale subresource.
-    pub(super) async fn scale(&self, row: &Arc<Row>, call: &Call) -> Result<Reply, Status> {
-        let key = target(row, call)?;
+    pub(super) async fn scale(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
+        let key = object_key(row, call)?;
         if call.info.verb == Verb::Get {
             let object = self.0.storage.get(&row.stored, &key, VersionMatch::MostRecent).await?;
             let object = object.ok_or_else(|| failure::object_not_found(row, key.name()))?;
             let object = row.decode(object.json())?;
-            if let Some(paths) = paths(row).filter(|paths| at(&object, &paths.spec_replicas).is_none()) {
+            if let Some(paths) = paths(row).filter(|paths| value_at(&object, &paths.spec_replicas).is_none())
+            {
                 let path = json_path(&paths.spec_replicas);
                 return Err(Status::internal(format!("the spec replicas field {path:?} does not exist")));
             }
             return render::scale(row, &scale_of(row, &object), call.format.shape);
         }
-        let part = row.resource.subresource("scale").ok_or_else(failure::resource_not_found)?;
+        let subresource = row.resource.subresource("scale").ok_or_else(failure::resource_not_found)?;
         let namespace = namespace_of(row, call).unwrap_or_default();
         let mut warnings = Vec::new();
         let request = if is_apply(call) && call.info.verb == Verb::Patch {
-            let mut statement = Statement::of_call(call)?;
-            warnings = std::mem::take(&mut statement.warnings);
-            Request::Apply(statement, apply::is_forced(call))
+            let mut configuration = ApplyConfiguration::from_call(call)?;
+            warnings = std::mem::take(&mut configuration.warnings);
+            ScaleWrite::Apply(configuration, apply::is_forced(call))
         } else if call.info.verb == Verb::Patch {
-            Request::Patch(PatchKind::of_call(row, call)?, call.body.clone())
+            ScaleWrite::Patch(PatchType::from_call(row, call)?, call.body.clone())
         } else {
-            let mut decoded = bodies::part(row, part, call)?;
+            let mut decoded = bodies::subresource(row, subresource, call)?;
             warnings = decoded.warnings;
             bodies::ensure_namespace(&mut decoded.value, namespace)?;
             bodies::check_name(&decoded.value, key.name())?;
-            Request::Replace(decoded.value)
+            ScaleWrite::Replace(decoded.value)
         };
         let schema = schema::builtin(SCALE)
             .ok_or_else(|| Status::internal(format!("there is no schema called {}", SCALE)))?;
         let (validation, manager) = (call.field_validation, call.field_manager.as_str());
-        let change = SetScale { row, request, schema, validation, manager, namespace, name: key.name() };
-        let (options, managers) = (call.write_options(), Managers::Settled);
-        let target =
-            UpdateTarget { managers, ..UpdateTarget::of_call(row, &key, ObjectPart::Scale, call, &options) };
-        let changed = self.change(&target, &change).await?;
-        let object = row.decode(&changed.body)?;
-        warnings.extend(changed.warnings);
+        let update = SetScale { row, request, schema, validation, manager, namespace, name: key.name() };
+        let (options, tracking) = (call.write_options(), FieldTracking::Done);
+        let target = UpdateTarget {
+            tracking,
+            ..UpdateTarget::from_call(row, &key, ObjectPart::Scale, call, &options)
+        };
+        let updated = self.guaranteed_update(&target, &update).await?;
+        let object = row.decode(&updated.body)?;
+        warnings.extend(updated.warnings);
         Ok(render::scale(row, &scale_of(row, &object), call.format.shape)?.with_warnings(warnings))
     }
 }
@@ -165,18 +169,18 @@ fn gvk() -> Gvk {
 }
 
 /// Where a custom resource keeps what its Scale shows; `None` for built-in workloads.
-fn paths(row: &Row) -> Option<&ScalePaths> {
+fn paths(row: &ResourceRow) -> Option<&ScalePaths> {
     row.custom.as_ref()?.scale.as_ref()
 }
 
 /// The Scale of a workload.
-pub(super) fn scale_of(row: &Row, object: &Value) -> Value {
+pub(super) fn scale_of(row: &ResourceRow, object: &Value) -> Value {
     let mut scale = kinds::scale_of(object);
     let Some(paths) = paths(row) else { return scale };
-    let number = |path: &[String]| at(object, path).and_then(Value::as_i64).unwrap_or_default();
-    let selector = at(object, &paths.label_selector).and_then(Value::as_str).unwrap_or_default();
-    let wanted = number(&paths.spec_replicas);
-    scale["spec"] = if wanted == 0 { json!({}) } else { json!({"replicas": wanted}) };
+    let number = |path: &[String]| value_at(object, path).and_then(Value::as_i64).unwrap_or_default();
+    let selector = value_at(object, &paths.label_selector).and_then(Value::as_str).unwrap_or_default();
+    let desired = number(&paths.spec_replicas);
+    scale["spec"] = if desired == 0 { json!({}) } else { json!({"replicas": desired}) };
     scale["status"] = json!({"replicas": number(&paths.status_replicas)});
     if !selector.is_empty() {
         scale["status"]["selector"] = json!(selector);
@@ -185,7 +189,7 @@ pub(super) fn scale_of(row: &Row, object: &Value) -> Value {
 }
 
 /// Gives a workload the replicas of a Scale.
-pub(super) fn set_scale(row: &Row, object: &mut Value, scale: &Value) {
+pub(super) fn set_scale(row: &ResourceRow, object: &mut Value, scale: &Value) {
     let Some(paths) = paths(row) else { return kinds::set_scale(object, scale) };
     let mut at = object;
     for step in &paths.spec_replicas {

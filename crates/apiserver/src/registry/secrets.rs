@@ -23,13 +23,13 @@ impl Strategy for SecretStrategy {
             let value = secret.get("data").map(|data| text(data, key)).unwrap_or_default();
             STANDARD.decode(value).unwrap_or_default()
         };
-        let checked = key_pair(&data("tls.crt"), &data("tls.key"));
-        checked.err().into_iter().map(|why| format!("tls: {why}")).collect()
+        let checked = check_key_pair(&data("tls.crt"), &data("tls.key"));
+        checked.err().into_iter().map(|reason| format!("tls: {reason}")).collect()
     }
 }
 
 /// Whether a chain of certificates and a private key, both as PEM, belong together.
-fn key_pair(chain: &[u8], key: &[u8]) -> Result<(), &'static str> {
+fn check_key_pair(chain: &[u8], key: &[u8]) -> Result<(), &'static str> {
     let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(chain).flatten().collect();
     if chain.is_empty() {
         return Err("failed to find any PEM data in certificate input");
@@ -60,8 +60,8 @@ mod tests {
             (certificate, "not a key", "failed to find any PEM data in key input"),
             (certificate, key, "failed to parse private key"),
         ];
-        for (chain, key, why) in rows {
-            assert_eq!(key_pair(chain.as_bytes(), key.as_bytes()), Err(why), "{chain} {key}");
+        for (chain, key, reason) in rows {
+            assert_eq!(check_key_pair(chain.as_bytes(), key.as_bytes()), Err(reason), "{chain} {key}");
         }
     }
 }

@@ -6,11 +6,11 @@ use coracle_api::selector::{FieldSelector, LabelSelector};
 use coracle_api::status::Status;
 
 use crate::request::ListOptions;
-use crate::resources::Row;
+use crate::resources::ResourceRow;
 use crate::storage::{Event, EventType, KeyScope, Object, SelectionPredicate};
 
 /// Objects that are converted at once to be looked at.
-const CONVERTED_AT_ONCE: usize = 200;
+const CONVERSION_BATCH: usize = 200;
 
 /// What a call selects of the objects of a row.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    fn new(row: &Row, predicate: SelectionPredicate) -> Self {
+    fn new(row: &ResourceRow, predicate: SelectionPredicate) -> Self {
         let has_own_fields = predicate.fields.terms.iter().any(|term| !term.field.starts_with("metadata."));
         let is_by_name = !has_own_fields && predicate.labels.is_everything();
         if is_by_name || !row.selects_served(has_own_fields) {
@@ -32,7 +32,7 @@ impl Selection {
     }
 
     /// Whether storage selects everything that the call does, and nothing else.
-    pub(super) fn is_by_storage(&self) -> bool {
+    pub(super) fn is_storage_only(&self) -> bool {
         self.served.is_none()
     }
 
@@ -43,18 +43,18 @@ impl Selection {
     /// When an object cannot be converted to the row's version.
     pub(super) fn select_page(
         &self,
-        row: &Row,
+        row: &ResourceRow,
         objects: Vec<Arc<Object>>,
         limit: Option<usize>,
     ) -> Result<(Vec<Arc<Object>>, bool), Status> {
         let Some(served) = &self.served else { return Ok((objects, false)) };
         let mut selected = Vec::new();
-        for some in objects.chunks(CONVERTED_AT_ONCE) {
-            for (object, shown) in some.iter().zip(&*row.served_all(some)?) {
+        for batch in objects.chunks(CONVERSION_BATCH) {
+            for (object, converted) in batch.iter().zip(&*row.served_all(batch)?) {
                 if Some(selected.len()) == limit {
                     return Ok((selected, true));
                 }
-                if served.matches(shown) {
+                if served.matches(converted) {
                     selected.push(object.clone());
                 }
             }
@@ -66,14 +66,14 @@ impl Selection {
     ///
     /// # Errors
     /// When an object cannot be converted to the row's version.
-    pub(super) fn change(&self, row: &Row, event: &Event) -> Result<Option<EventType>, Status> {
+    pub(super) fn event_type(&self, row: &ResourceRow, event: &Event) -> Result<Option<EventType>, Status> {
         let Some(served) = &self.served else {
             let selects = |object: &Object| self.stored.contains(object) && self.stored.matches(object);
-            return Ok(event.change_for(selects));
+            return Ok(event.type_for(selects));
         };
         let selects = |object: &Option<Arc<Object>>| match object {
             Some(object) if self.stored.contains(object) => {
-                row.served(object).map(|shown| served.matches(&shown))
+                row.served(object).map(|converted| served.matches(&converted))
             }
             _ => Ok(false),
         };
@@ -86,8 +86,8 @@ impl Selection {
 /// # Errors
 /// 400 for selectors that cannot be parsed, fields that the kind does not offer, and fields beside the
 /// name of a path that do not say the same.
-pub(super) fn of_options(
-    row: &Row,
+pub(super) fn from_options(
+    row: &ResourceRow,
     namespace: Option<&str>,
     name: Option<&str>,
     options: &ListOptions,
@@ -115,7 +115,7 @@ pub(super) fn of_options(
 
 /// Whether each field may select. Kinds without fields of their own have two; the others name theirs, among
 /// which those of the whole cluster have no namespace.
-fn check_fields(row: &Row, fields: &FieldSelector) -> Result<(), Status> {
+fn check_fields(row: &ResourceRow, fields: &FieldSelector) -> Result<(), Status> {
     if fields.is_everything() {
         return Ok(());
     }
@@ -141,7 +141,7 @@ fn check_fields(row: &Row, fields: &FieldSelector) -> Result<(), Status> {
     Ok(())
 }
 
-fn scope(row: &Row, namespace: Option<&str>, name: Option<&str>, fields: &FieldSelector) -> KeyScope {
+fn scope(row: &ResourceRow, namespace: Option<&str>, name: Option<&str>, fields: &FieldSelector) -> KeyScope {
     let name = name.or_else(|| fields.exact("metadata.name")).filter(|name| !name.is_empty());
     if !row.resource.is_namespaced() {
         return name.map_or(KeyScope::All, |name| KeyScope::Object(name.to_owned()));
@@ -177,7 +177,7 @@ mod tests {
         for (plural, name, fields, want) in rows {
             let row = index.find("", "v1", plural).unwrap();
             let options = ListOptions { field_selector: Some(fields.to_owned()), ..ListOptions::default() };
-            assert_eq!(of_options(row, Some("b"), name, &options).is_ok(), want, "{plural} {fields}");
+            assert_eq!(from_options(row, Some("b"), name, &options).is_ok(), want, "{plural} {fields}");
         }
     }
 }

@@ -33,7 +33,7 @@ mod reserve;
 /// Where claims are; then `address/<ip>` or `port/<port>`, and the owner's key as the value.
 const CLAIMS: &str = "/coracle/claims/";
 /// How long a lost watch of the claims rests before it is opened again.
-const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Most claims that one transaction of the start writes.
 const CLAIMS_PER_TXN: usize = 100;
 
@@ -43,7 +43,7 @@ struct Allocated {
 }
 
 impl Allocated {
-    fn none(cidr: Ipv4Net, ports: &RangeInclusive<u16>) -> Self {
+    fn empty(cidr: Ipv4Net, ports: &RangeInclusive<u16>) -> Self {
         let addresses = 1_usize << u32::from(32 - cidr.prefix_len()).min(24);
         let count = usize::from(ports.end().saturating_sub(*ports.start())) + 1;
         Self { addresses: Bitmap::new(addresses), ports: Bitmap::new(count) }
@@ -78,12 +78,12 @@ impl Strategy for ServiceStrategy {
         let allocators = &registry.0.services;
         match (old, new) {
             (old, Some(new)) => allocators.reserve(new, old, dry_run).map(Some),
-            (Some(old), None) => Ok(Some(allocators.free(allocators.numbers_of(old)))),
+            (Some(old), None) => Ok(Some(allocators.free(allocators.allocation_of(old)))),
             (None, None) => Ok(None),
         }
     }
 
-    fn extend(
+    fn extend_transaction(
         &self,
         registry: &Registry,
         old: Option<&Value>,
@@ -110,7 +110,7 @@ struct Allocation {
 
 impl Reservation {
     /// Adds the claims to the write of the object at `owner`.
-    pub(super) fn extend(&self, transaction: &mut Transaction, owner: &Bytes) {
+    pub(super) fn add_to(&self, transaction: &mut Transaction, owner: &Bytes) {
         for claim in self.taken.claims() {
             transaction.claim(claim, owner.clone());
         }
@@ -143,15 +143,15 @@ impl Allocation {
     }
 
     /// What the key of a claim is about.
-    fn of_claim(key: &[u8]) -> Self {
-        let mut numbers = Self::default();
+    fn from_claim_key(key: &[u8]) -> Self {
+        let mut allocation = Self::default();
         let claim = std::str::from_utf8(key).ok().and_then(|key| key.strip_prefix(CLAIMS)?.split_once('/'));
         match claim {
-            Some(("address", address)) => numbers.addresses.extend(address.parse::<Ipv4Addr>()),
-            Some(("port", port)) => numbers.ports.extend(port.parse::<u16>()),
+            Some(("address", address)) => allocation.addresses.extend(address.parse::<Ipv4Addr>()),
+            Some(("port", port)) => allocation.ports.extend(port.parse::<u16>()),
             _ => {}
         }
-        numbers
+        allocation
     }
 }
 
@@ -164,21 +164,21 @@ impl Drop for Reservation {
 impl Allocators {
     /// Nothing is taken.
     pub(super) fn new(cidr: Ipv4Net, ports: RangeInclusive<u16>) -> Self {
-        let taken = Mutex::new(Allocated::none(cidr, &ports));
+        let taken = Mutex::new(Allocated::empty(cidr, &ports));
         Self(Arc::new(Shared { cidr, ports, taken }))
     }
 
     /// Notes what is taken.
-    fn adopt(&self, numbers: &Allocation) {
-        self.note(&mut self.0.taken.lock(), numbers);
+    fn mark_allocated(&self, allocation: &Allocation) {
+        self.mark_in(&mut self.0.taken.lock(), allocation);
     }
 
-    fn note(&self, taken: &mut Allocated, numbers: &Allocation) {
-        for at in numbers.addresses.iter().filter_map(|address| self.address_index(*address)) {
-            taken.addresses.take(at);
+    fn mark_in(&self, taken: &mut Allocated, allocation: &Allocation) {
+        for index in allocation.addresses.iter().filter_map(|address| self.address_index(*address)) {
+            taken.addresses.take(index);
         }
-        for at in numbers.ports.iter().filter_map(|port| self.port_index(*port)) {
-            taken.ports.take(at);
+        for index in allocation.ports.iter().filter_map(|port| self.port_index(*port)) {
+            taken.ports.take(index);
         }
     }
 
@@ -186,9 +186,9 @@ impl Allocators {
     /// reservation whose write is under way is forgotten too, which costs at most a collision in
     /// the store, where the claims are decided.
     fn replace(&self, claims: &BTreeSet<Bytes>) {
-        let mut taken = Allocated::none(self.0.cidr, &self.0.ports);
+        let mut taken = Allocated::empty(self.0.cidr, &self.0.ports);
         for claim in claims {
-            self.note(&mut taken, &Allocation::of_claim(claim));
+            self.mark_in(&mut taken, &Allocation::from_claim_key(claim));
         }
         *self.0.taken.lock() = taken;
     }
@@ -205,32 +205,32 @@ impl Allocators {
     }
 
     /// Follows the claims that come and go, those of other masters too, until `shutdown`.
-    pub(super) async fn follow(self, kv: Arc<dyn Kv>, shutdown: CancellationToken) {
-        let following = async {
+    pub(super) async fn watch_claims(self, kv: Arc<dyn Kv>, shutdown: CancellationToken) {
+        let watching = async {
             loop {
-                if let Err(error) = self.follow_once(&*kv).await {
+                if let Err(error) = self.watch_once(&*kv).await {
                     tracing::warn!(%error, "claims of addresses and ports cannot be watched; trying again");
                 }
-                tokio::time::sleep(FOLLOW_PAUSE).await;
+                tokio::time::sleep(WATCH_RETRY_DELAY).await;
             }
         };
         tokio::select! {
             biased;
             () = shutdown.cancelled() => {}
-            () = following => {}
+            () = watching => {}
         }
     }
 
-    async fn follow_once(&self, kv: &dyn Kv) -> Result<(), StorageError> {
+    async fn watch_once(&self, kv: &dyn Kv) -> Result<(), StorageError> {
         let mut changes = kv.watch(WatchRequest::new(KeyRange::prefix(CLAIMS))).await?;
         self.refresh(kv).await?;
         while let Some(message) = changes.recv().await {
             let WatchMessage::Events { events, .. } = message? else { continue };
             for event in events {
-                let numbers = Allocation::of_claim(&event.kv.key);
+                let allocation = Allocation::from_claim_key(&event.kv.key);
                 match event.kind {
-                    EventKind::Put => self.adopt(&numbers),
-                    EventKind::Delete => self.release(&numbers),
+                    EventKind::Put => self.mark_allocated(&allocation),
+                    EventKind::Delete => self.release(&allocation),
                 }
             }
         }
@@ -249,24 +249,24 @@ impl Allocators {
 
     /// The addresses of the range that a Service has.
     pub(super) fn addresses_of(&self, service: &Value) -> BTreeSet<Ipv4Addr> {
-        let mut addresses = self.numbers_of(service).addresses;
+        let mut addresses = self.allocation_of(service).addresses;
         addresses.retain(|address| self.address_index(*address).is_some());
         addresses
     }
 
     /// The key of the claim to an address; `None` outside of the range.
-    pub(super) fn claim_of(&self, address: Ipv4Addr) -> Option<Bytes> {
+    pub(super) fn claim_key(&self, address: Ipv4Addr) -> Option<Bytes> {
         self.address_index(address)?;
         Allocation { addresses: BTreeSet::from([address]), ports: BTreeSet::new() }.claims().next()
     }
 
-    fn release(&self, numbers: &Allocation) {
+    fn release(&self, allocation: &Allocation) {
         let mut taken = self.0.taken.lock();
-        for at in numbers.addresses.iter().filter_map(|address| self.address_index(*address)) {
-            taken.addresses.release(at);
+        for index in allocation.addresses.iter().filter_map(|address| self.address_index(*address)) {
+            taken.addresses.release(index);
         }
-        for at in numbers.ports.iter().filter_map(|port| self.port_index(*port)) {
-            taken.ports.release(at);
+        for index in allocation.ports.iter().filter_map(|port| self.port_index(*port)) {
+            taken.ports.release(index);
         }
     }
 
@@ -281,21 +281,21 @@ impl Allocators {
         self.0.ports.contains(&port).then(|| usize::from(port - self.0.ports.start()))
     }
 
-    fn numbers_of(&self, service: &Value) -> Allocation {
+    fn allocation_of(&self, service: &Value) -> Allocation {
         let Some(spec) = service.get("spec") else { return Allocation::default() };
         let kind = text(spec, "type");
-        let mut numbers = Allocation::default();
+        let mut allocation = Allocation::default();
         if kind != "ExternalName" {
             let listed = spec.get("clusterIPs").and_then(Value::as_array).into_iter().flatten();
             let all = listed.filter_map(Value::as_str).chain(std::iter::once(text(spec, "clusterIP")));
-            numbers.addresses = all.filter_map(|ip| ip.parse().ok()).collect();
+            allocation.addresses = all.filter_map(|ip| ip.parse().ok()).collect();
         }
         // A name may have node ports that nobody gave it.
         if matches!(kind, "LoadBalancer" | "NodePort") {
-            numbers.ports = node_ports(spec);
-            numbers.ports.extend(health_check_port(spec));
+            allocation.ports = node_ports(spec);
+            allocation.ports.extend(health_check_port(spec));
         }
-        numbers
+        allocation
     }
 }
 
@@ -317,28 +317,28 @@ impl Registry {
     /// Learns what is claimed, claims what stored Services have and nobody claimed (those
     /// that were stored before there were claims), and follows the claims from then on.
     pub(super) async fn load_services(&self, shutdown: CancellationToken) -> Result<(), StartError> {
-        let unread = |source| StartError::Store { what: "claims of addresses and ports", source };
-        let claimed = self.0.services.refresh(&*self.0.storage.kv).await.map_err(unread)?;
+        let store_error = |source| StartError::Store { what: "claims of addresses and ports", source };
+        let claimed = self.0.services.refresh(&*self.0.storage.kv).await.map_err(store_error)?;
         let index = self.resources();
         let Some(row) = index.find("", "v1", "services") else { return Ok(()) };
-        let cache = self.0.storage.caches.kind(&row.stored).await;
+        let cache = self.0.storage.caches.get_or_load(&row.stored).await;
         let cache = cache.map_err(|source| StartError::Store { what: "Services", source })?;
         let mut missing: Vec<Op> = Vec::new();
         for object in cache.snapshot(&crate::storage::KeyScope::All, None).objects {
             let service = object
                 .value()
-                .ok_or_else(|| StartError::Object { what: "Service", why: object.tail().to_string() })?;
-            let numbers = self.0.services.numbers_of(&service);
+                .ok_or_else(|| StartError::Object { what: "Service", message: object.tail().to_string() })?;
+            let allocation = self.0.services.allocation_of(&service);
             let owner = format!("{}{}", row.stored.prefix(), object.tail());
-            let unclaimed = numbers.claims().filter(|claim| !claimed.contains(claim));
+            let unclaimed = allocation.claims().filter(|claim| !claimed.contains(claim));
             missing.extend(unclaimed.map(|claim| Op::Put(PutRequest::new(claim, owner.clone()))));
-            self.0.services.adopt(&numbers);
+            self.0.services.mark_allocated(&allocation);
         }
         for writes in missing.chunks(CLAIMS_PER_TXN) {
             let request = coracle_store::TxnRequest { success: writes.to_vec(), ..Default::default() };
-            self.0.storage.kv.txn(request).await.map_err(|error| unread(error.into()))?;
+            self.0.storage.kv.txn(request).await.map_err(|error| store_error(error.into()))?;
         }
-        tokio::spawn(self.0.services.clone().follow(self.0.storage.kv.clone(), shutdown));
+        tokio::spawn(self.0.services.clone().watch_claims(self.0.storage.kv.clone(), shutdown));
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::registry::change::ObjectPart;
-use crate::registry::delete::Step;
+use crate::registry::delete::DeleteAction;
 use crate::registry::options::DeleteOptions;
 use crate::registry::services::{self, Reservation};
 use crate::registry::{
@@ -24,7 +24,7 @@ use crate::registry::{
     quotas, resource_slices, secrets,
 };
 use crate::request::Call;
-use crate::resources::{Row, StoredKind};
+use crate::resources::{ResourceRow, StoredKind};
 use crate::storage::{ObjectKey, Transaction};
 
 /// What becomes of an object's dependents when a deletion does not say.
@@ -97,7 +97,7 @@ pub(crate) trait Strategy: Send + Sync {
     ///
     /// # Errors
     /// When that cannot be made.
-    fn extend(
+    fn extend_transaction(
         &self,
         _registry: &Registry,
         _old: Option<&Value>,
@@ -119,7 +119,7 @@ pub(crate) trait Strategy: Send + Sync {
     }
 
     /// What a deletion means, where the kind has a say in it; otherwise `None`.
-    fn begin_delete(&self, _object: &mut Value, _now: Timestamp) -> Option<Step> {
+    fn begin_delete(&self, _object: &mut Value, _now: Timestamp) -> Option<DeleteAction> {
         None
     }
 
@@ -129,7 +129,7 @@ pub(crate) trait Strategy: Send + Sync {
     }
 
     /// Whether nothing of the kind's own holds an object that is to go.
-    fn is_released(&self, _object: &Value) -> bool {
+    fn is_finalized(&self, _object: &Value) -> bool {
         true
     }
 
@@ -139,10 +139,10 @@ pub(crate) trait Strategy: Send + Sync {
     }
 
     /// Answers calls on what is not stored: a resource (without `subresource`) or a subresource that only acts.
-    fn answer<'a>(
+    fn handle_virtual<'a>(
         &self,
         _registry: &'a Registry,
-        _row: &'a Arc<Row>,
+        _row: &'a Arc<ResourceRow>,
         _subresource: Option<&'a Subresource>,
         _call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
@@ -151,11 +151,11 @@ pub(crate) trait Strategy: Send + Sync {
 }
 
 /// That of ordinary kinds.
-struct Ordinary;
+struct DefaultStrategy;
 
-impl Strategy for Ordinary {}
+impl Strategy for DefaultStrategy {}
 
-static ORDINARY: KindSettings = kind("", "");
+static DEFAULT_SETTINGS: KindSettings = kind("", "");
 
 const fn kind(group: &'static str, plural: &'static str) -> KindSettings {
     KindSettings {
@@ -168,7 +168,7 @@ const fn kind(group: &'static str, plural: &'static str) -> KindSettings {
         has_ttl: false,
         is_seldom_rewritten: false,
         is_read_by_admission: false,
-        strategy: &Ordinary,
+        strategy: &DefaultStrategy,
     }
 }
 
@@ -188,12 +188,12 @@ impl KindSettings {
         self
     }
 
-    const fn collected(mut self, policy: GarbageCollection) -> Self {
+    const fn gc_policy(mut self, policy: GarbageCollection) -> Self {
         self.garbage_collection = policy;
         self
     }
 
-    const fn temporary(mut self) -> Self {
+    const fn with_ttl(mut self) -> Self {
         self.has_ttl = true;
         self.seldom_rewritten()
     }
@@ -224,14 +224,14 @@ static KINDS: &[KindSettings] = &[
     kind("", "bindings").with(&binding::BindingStrategy),
     kind("", "componentstatuses").with(&components::ComponentStatusStrategy),
     kind("", "endpoints").created_on_update(),
-    kind("", "events").created_on_update().collected(GarbageCollection::Unsupported).temporary(),
+    kind("", "events").created_on_update().gc_policy(GarbageCollection::Unsupported).with_ttl(),
     kind("", "limitranges").created_on_update().read_by_admission(),
     kind("", "namespaces").read_by_admission().with(&namespaces::NamespaceStrategy),
     kind("", "persistentvolumeclaims").returned_when_deleted(),
     kind("", "persistentvolumes").returned_when_deleted(),
     kind("", "pods").returned_when_deleted().with(&pods::PodStrategy),
     kind("", "podtemplates").returned_when_deleted(),
-    kind("", "replicationcontrollers").collected(GarbageCollection::OrphanDependents),
+    kind("", "replicationcontrollers").gc_policy(GarbageCollection::OrphanDependents),
     kind("", "resourcequotas").returned_when_deleted().read_by_admission().with(&quotas::QuotaStrategy),
     kind("", "secrets").with(&secrets::SecretStrategy),
     kind("", "serviceaccounts").returned_when_deleted().read_by_admission(),
@@ -248,7 +248,7 @@ static KINDS: &[KindSettings] = &[
         .seldom_rewritten()
         .with(&custom::DefinitionStrategy),
     kind("apiregistration.k8s.io", "apiservices").updated_conditionally(),
-    kind("batch", "jobs").collected(GarbageCollection::OrphanDependents).with(&jobs::JobStrategy),
+    kind("batch", "jobs").gc_policy(GarbageCollection::OrphanDependents).with(&jobs::JobStrategy),
     kind("certificates.k8s.io", "certificatesigningrequests").with(&csr::CertificateSigningRequestStrategy),
     kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally().seldom_rewritten(),
     kind("networking.k8s.io", "ingressclasses").read_by_admission(),
@@ -276,7 +276,7 @@ static KINDS: &[KindSettings] = &[
 
 /// The settings of a kind, which keeps their place: every write asks several times.
 pub(crate) fn of(kind: &StoredKind) -> &'static KindSettings {
-    settings_at(*kind.settings_at.get_or_init(|| position(&kind.group, &kind.plural)))
+    settings_at(*kind.settings_index.get_or_init(|| position(&kind.group, &kind.plural)))
 }
 
 /// The settings of the kind with this resource.
@@ -289,5 +289,5 @@ fn position(group: &str, plural: &str) -> Option<usize> {
 }
 
 fn settings_at(position: Option<usize>) -> &'static KindSettings {
-    position.and_then(|at| KINDS.get(at)).unwrap_or(&ORDINARY)
+    position.and_then(|at| KINDS.get(at)).unwrap_or(&DEFAULT_SETTINGS)
 }

@@ -52,7 +52,7 @@ fn call(method: Method, uri: &str, body: &Value) -> Call {
         content_type: Some(content_type.to_owned()),
         field_manager: "tester".to_owned(),
         field_validation: FieldValidation::Warn,
-        create_refusal: None,
+        create_denial: None,
         user_agent: "tester".to_owned(),
         body: if body.is_null() { Bytes::new() } else { Bytes::from(body.to_string()) },
     }
@@ -143,10 +143,10 @@ async fn what_was_written_is_remembered_as_it_is_read() {
     let index = registry.resources();
     let row = index.find("apps", "v1", "deployments").unwrap();
     let key = row.key("ns", "a").unwrap();
-    let object = registry.lister().lookup_newest("apps", "deployments", "ns", "a").await.unwrap();
-    let written = registry.0.written.take(&key, object.revision).unwrap();
+    let object = registry.lister().get_latest("apps", "deployments", "ns", "a").await.unwrap();
+    let written = registry.0.recent_writes.take(&key, object.revision).unwrap();
     assert_eq!(written, row.decode_for_update(object.json()).unwrap());
-    assert!(registry.0.written.take(&key, object.revision).is_none());
+    assert!(registry.0.recent_writes.take(&key, object.revision).is_none());
 }
 
 /// As [`call`], for an answer in protobuf.
@@ -155,7 +155,7 @@ fn protobuf_call(method: Method, uri: &str, body: &Value) -> Call {
     call.format.encoding = Encoding::Protobuf;
     if !body.is_null() {
         call.content_type = Some(protobuf::MEDIA_TYPE.to_owned());
-        call.body = protobuf::seal(body).unwrap().into();
+        call.body = protobuf::encode_object(body).unwrap().into();
     }
     call
 }
@@ -173,7 +173,7 @@ async fn protobuf_says_what_json_says() {
     let Reply::Object { encoding, body, .. } = listed else { panic!("a watch") };
     assert_eq!(encoding, Encoding::Protobuf);
     let as_json = get(&registry, MAPS).await.unwrap();
-    assert_eq!(body.into_bytes(), protobuf::seal(&as_json).unwrap());
+    assert_eq!(body.into_bytes(), protobuf::encode_object(&as_json).unwrap());
 
     for (shape, object) in [
         (Shape::Object, made.clone()),
@@ -185,7 +185,7 @@ async fn protobuf_says_what_json_says() {
         let mut watching = protobuf_call(Method::GET, &format!("{MAPS}?watch=1"), &Value::Null);
         watching.format.shape = shape;
         let Reply::Watch { mut frames, .. } = registry.handle(&watching).await.unwrap() else { panic!() };
-        let sealed = protobuf::seal(&object).unwrap();
+        let sealed = protobuf::encode_object(&object).unwrap();
         assert_eq!(frames.next().await.unwrap(), protobuf::watch_event("ADDED", &sealed), "{shape:?}");
     }
 

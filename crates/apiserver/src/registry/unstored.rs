@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::{Registry, bodies};
 use crate::request::{Call, RequestInfo};
-use crate::resources::{Row, failure};
+use crate::resources::{ResourceRow, failure};
 
 impl Registry {
     /// Has policies and webhooks judge a connection to a pod, Service or node, of which `options` says
@@ -30,13 +30,13 @@ impl Registry {
             subresource: info.subresource.as_deref().unwrap_or_default(),
             namespace: info.namespace.as_deref().unwrap_or_default(),
             name: info.name.as_deref().unwrap_or_default(),
-            prefix: "",
+            generate_name: "",
             user,
             dry_run: false,
             options: &Value::Null,
-            managers: &Value::Null,
+            managed_fields: &Value::Null,
             old: None,
-            notes: AdmissionOutput::default(),
+            output: AdmissionOutput::default(),
         };
         self.0.admission.admit(&attributes, &mut options.clone()).await?;
         self.0.admission.validate(&attributes, options).await
@@ -47,24 +47,24 @@ impl Registry {
     ///
     /// # Errors
     /// 400 for an object of another namespace, and the refusal.
-    pub(crate) async fn admit_posted(&self, call: &Call, stated: &mut Value) -> Result<Vec<String>, Status> {
+    pub(crate) async fn admit_posted(&self, call: &Call, object: &mut Value) -> Result<Vec<String>, Status> {
         let (info, options) = (&call.info, call.write_options());
-        bodies::ensure_namespace(stated, info.namespace.as_deref().unwrap_or_default())?;
+        bodies::ensure_namespace(object, info.namespace.as_deref().unwrap_or_default())?;
         let index = self.resources();
         let row = index.find(&info.group, &info.version, &info.plural);
         let row = row.ok_or_else(failure::resource_not_found)?;
-        let name = info.name.clone().unwrap_or_else(|| meta::name(stated).to_owned());
-        let part = info.subresource.as_deref().unwrap_or_default();
-        let attributes = posted_attributes(row, part, &name, call, &options);
-        self.0.admission.admit(&attributes, stated).await?;
-        self.0.admission.validate(&attributes, stated).await?;
-        Ok(attributes.notes.into_warnings())
+        let name = info.name.clone().unwrap_or_else(|| meta::name(object).to_owned());
+        let subresource = info.subresource.as_deref().unwrap_or_default();
+        let attributes = posted_attributes(row, subresource, &name, call, &options);
+        self.0.admission.admit(&attributes, object).await?;
+        self.0.admission.validate(&attributes, object).await?;
+        Ok(attributes.output.into_warnings())
     }
 }
 
 /// What is posted to a subresource, for admission; `options` are the call's.
 pub(super) fn posted_attributes<'a>(
-    row: &'a Row,
+    row: &'a ResourceRow,
     subresource: &'a str,
     name: &'a str,
     call: &'a Call,
@@ -76,12 +76,12 @@ pub(super) fn posted_attributes<'a>(
         subresource,
         namespace: call.info.namespace.as_deref().unwrap_or_default(),
         name,
-        prefix: "",
+        generate_name: "",
         user: &call.user,
         dry_run: call.dry_run,
         options,
-        managers: &Value::Null,
+        managed_fields: &Value::Null,
         old: None,
-        notes: AdmissionOutput::default(),
+        output: AdmissionOutput::default(),
     }
 }

@@ -7,10 +7,10 @@ use coracle_api::status::Status;
 use serde_json::Value;
 
 use crate::registry::change::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
-use crate::registry::read::{namespace_of, target};
+use crate::registry::read::{namespace_of, object_key};
 use crate::registry::{Registry, Reply, bodies, render, strategy};
 use crate::request::Call;
-use crate::resources::{Row, ServedObject, failure};
+use crate::resources::{ResourceRow, ServedObject, failure};
 
 /// The body, whatever is stored.
 struct Replace(Value);
@@ -25,11 +25,11 @@ impl Registry {
     /// PUT of an object.
     pub(super) async fn update(
         &self,
-        row: &Arc<Row>,
+        row: &Arc<ResourceRow>,
         call: &Call,
         part: ObjectPart,
     ) -> Result<Reply, Status> {
-        let key = target(row, call)?;
+        let key = object_key(row, call)?;
         let decoded = bodies::object(row, call)?;
         let mut object = decoded.value;
         let namespace = namespace_of(row, call).unwrap_or_default();
@@ -37,28 +37,28 @@ impl Registry {
         bodies::ensure_namespace(&mut object, namespace)?;
         let options = call.write_options();
         let target =
-            UpdateTarget { demand_version: true, ..UpdateTarget::of_call(row, &key, part, call, &options) };
+            UpdateTarget { is_replace: true, ..UpdateTarget::from_call(row, &key, part, call, &options) };
         let replace = Replace(object);
-        match self.change(&target, &replace).await {
-            Ok(changed) => {
+        match self.guaranteed_update(&target, &replace).await {
+            Ok(updated) => {
                 let mut warnings = decoded.warnings;
-                warnings.extend(changed.warnings);
-                Ok(render::object(row, 200, changed.body, call.format.shape)?.with_warnings(warnings))
+                warnings.extend(updated.warnings);
+                Ok(render::object(row, 200, updated.body, call.format.shape)?.with_warnings(warnings))
             }
             // What is not there is not the object that was meant.
             Err(status) if status.code == 404 && !meta::uid(&replace.0).is_empty() => {
-                Err(failure::other_uid(row, "", key.name(), meta::uid(&replace.0), ""))
+                Err(failure::uid_mismatch(row, "", key.name(), meta::uid(&replace.0), ""))
             }
             Err(status)
                 if status.code == 404
                     && part == ObjectPart::Object
                     && strategy::of(&row.stored).allow_create_on_update =>
             {
-                call.may_create()?;
+                call.authorize_create()?;
                 let mut object = replace.0;
                 meta::set(&mut object, "resourceVersion", Value::Null);
                 let (body, warnings) =
-                    self.create_object(row, call, namespace, ServedObject(object), target.managers).await?;
+                    self.create_object(row, call, namespace, ServedObject(object), target.tracking).await?;
                 Ok(render::object(row, 201, body, call.format.shape)?.with_warnings(warnings))
             }
             Err(status) => Err(status),

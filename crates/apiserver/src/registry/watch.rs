@@ -19,9 +19,9 @@ use tokio::time::{Duration, Instant, Sleep, sleep_until};
 use crate::registry::selection::{self, Selection};
 use crate::registry::{Registry, Reply, options, read, render};
 use crate::request::{Call, Encoding, ListOptions, ObjectFormat, Shape};
-use crate::resources::Row;
+use crate::resources::ResourceRow;
 use crate::storage::{
-    Attached, Caches, Event, EventType, KindCache, Object, Resume, Source, Subscription, VersionMatch,
+    Attached, Caches, Event, EventType, KindCache, Object, ReadSource, Resume, Subscription, VersionMatch,
     frame_of, protobuf_frame_of,
 };
 
@@ -38,7 +38,7 @@ const BOOKMARK_RETRY_MS: u64 = 100;
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Where a watch begins.
-enum Begin {
+enum WatchStart {
     /// With what exists at the newest state, or any at hand.
     Existing(VersionMatch),
     /// With the changes after a revision.
@@ -49,7 +49,7 @@ enum Begin {
 
 impl Registry {
     /// A watch of a collection or of one object.
-    pub(super) async fn watch(&self, row: &Arc<Row>, call: &Call) -> Result<Reply, Status> {
+    pub(super) async fn watch(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let mut options = call.info.list_options()?;
         options::default_watch(&mut options);
         options::check_watch(&options)?;
@@ -58,13 +58,14 @@ impl Registry {
         }
         let namespace = read::namespace_of(row, call);
         let name = call.info.name.as_deref();
-        let selection = selection::of_options(row, namespace, name, &options)?;
-        let begin = begin(&options)?;
-        let cache = self.0.storage.caches.kind(&row.stored).await?;
+        let selection = selection::from_options(row, namespace, name, &options)?;
+        let start = watch_start(&options)?;
+        let cache = self.0.storage.caches.get_or_load(&row.stored).await?;
         let mut watch =
             Watch::new(self.0.storage.caches.clone(), cache, row.clone(), selection, call.format, &options);
-        watch.expiry = self.0.faults.as_ref().map(|faults| faults.watch_opened(&call.info, &call.user.name));
-        if let Err(status) = self.position(&mut watch, begin, &options).await {
+        watch.expiry =
+            self.0.faults.as_ref().map(|faults| faults.register_watch(&call.info, &call.user.name));
+        if let Err(status) = self.start_watch(&mut watch, start, &options).await {
             // Once a watch is accepted, trouble with its revision is an event, not an answer.
             watch.fail(&status);
         }
@@ -76,36 +77,41 @@ impl Registry {
         Ok(Reply::Watch { frames: Box::pin(frames), warnings: Vec::new() })
     }
 
-    async fn position(&self, watch: &mut Watch, begin: Begin, options: &ListOptions) -> Result<(), Status> {
-        match begin {
-            Begin::After(revision) => {
-                self.0.storage.require(&watch.cache, revision).await?;
-                watch.go_on_after(revision);
+    async fn start_watch(
+        &self,
+        watch: &mut Watch,
+        start: WatchStart,
+        options: &ListOptions,
+    ) -> Result<(), Status> {
+        match start {
+            WatchStart::After(revision) => {
+                self.0.storage.wait_until_fresh(&watch.cache, revision).await?;
+                watch.resume_after(revision);
             }
-            Begin::Now => {
+            WatchStart::Now => {
                 let revision = self.0.storage.caches.store_revision().await?;
-                self.0.storage.require(&watch.cache, revision).await?;
-                watch.go_on_after(revision);
+                self.0.storage.wait_until_fresh(&watch.cache, revision).await?;
+                watch.resume_after(revision);
             }
-            Begin::Existing(at) => {
+            WatchStart::Existing(at) => {
                 let source = match at {
                     VersionMatch::MostRecent => {
                         let revision = self.0.storage.caches.store_revision().await?;
-                        self.0.storage.require(&watch.cache, revision).await?
+                        self.0.storage.wait_until_fresh(&watch.cache, revision).await?
                     }
                     VersionMatch::NotOlderThan(revision) | VersionMatch::Exact(revision) => {
-                        self.0.storage.require(&watch.cache, revision).await?
+                        self.0.storage.wait_until_fresh(&watch.cache, revision).await?
                     }
-                    VersionMatch::Any => Source::Cache,
+                    VersionMatch::Any => ReadSource::Cache,
                 };
                 match source {
-                    Source::Cache => watch.begin_with_cached()?,
-                    Source::Store => {
+                    ReadSource::Cache => watch.begin_with_cached()?,
+                    ReadSource::Store => {
                         let (cache, stored) = (&watch.cache, &watch.selection.stored);
-                        let page = self.0.storage.stored_page(cache, stored, 0, None, None).await?;
+                        let page = self.0.storage.list_from_store(cache, stored, 0, None, None).await?;
                         watch.begin_with(page.objects)?;
-                        watch.go_on_after(page.revision);
-                        watch.seen = page.revision;
+                        watch.resume_after(page.revision);
+                        watch.progress = page.revision;
                     }
                 }
                 watch.initial_end =
@@ -116,17 +122,17 @@ impl Registry {
     }
 }
 
-fn begin(options: &ListOptions) -> Result<Begin, Status> {
+fn watch_start(options: &ListOptions) -> Result<WatchStart, Status> {
     let version = match options.resource_version.as_deref() {
         None | Some("") => None,
         Some(text) => Some(options::parse_version(text)?),
     };
     Ok(match (options.send_initial_events, version) {
-        (Some(true), None) | (None, None) => Begin::Existing(VersionMatch::MostRecent),
-        (Some(true) | None, Some(0)) => Begin::Existing(VersionMatch::Any),
-        (Some(true), Some(version)) => Begin::Existing(VersionMatch::NotOlderThan(version)),
-        (Some(false), None | Some(0)) => Begin::Now,
-        (None | Some(false), Some(version)) => Begin::After(version),
+        (Some(true), None) | (None, None) => WatchStart::Existing(VersionMatch::MostRecent),
+        (Some(true) | None, Some(0)) => WatchStart::Existing(VersionMatch::Any),
+        (Some(true), Some(version)) => WatchStart::Existing(VersionMatch::NotOlderThan(version)),
+        (Some(false), None | Some(0)) => WatchStart::Now,
+        (None | Some(false), Some(version)) => WatchStart::After(version),
     })
 }
 
@@ -134,7 +140,7 @@ fn begin(options: &ListOptions) -> Result<Begin, Status> {
 struct Watch {
     caches: Caches,
     cache: Arc<KindCache>,
-    row: Arc<Row>,
+    row: Arc<ResourceRow>,
     selection: Selection,
     format: ObjectFormat,
     bookmarks: bool,
@@ -146,11 +152,11 @@ struct Watch {
     resume: Resume,
     /// The revision that the client knows. The cache may be behind it: changes up to there
     /// are not told again.
-    known: i64,
+    start_revision: i64,
     /// The newest revision known to be complete for the client.
-    seen: i64,
+    progress: i64,
     /// Whether a Table has explained its columns.
-    explained: bool,
+    columns_sent: bool,
     failure: Option<Bytes>,
     /// Tells when a test wants it to end with 410.
     expiry: Option<oneshot::Receiver<()>>,
@@ -165,7 +171,7 @@ impl Watch {
     fn new(
         caches: Caches,
         cache: Arc<KindCache>,
-        row: Arc<Row>,
+        row: Arc<ResourceRow>,
         selection: Selection,
         format: ObjectFormat,
         options: &ListOptions,
@@ -188,9 +194,9 @@ impl Watch {
             backlog: VecDeque::new(),
             subscription: None,
             resume: Resume::AfterRevision(0),
-            known: 0,
-            seen: 0,
-            explained: false,
+            start_revision: 0,
+            progress: 0,
+            columns_sent: false,
             failure: None,
             expiry: None,
             ended: false,
@@ -198,7 +204,7 @@ impl Watch {
             next_bookmark: now,
             timer: Box::pin(sleep_until(deadline)),
         };
-        watch.plan_bookmark(now);
+        watch.schedule_bookmark(now);
         watch
     }
 
@@ -209,7 +215,7 @@ impl Watch {
         let snapshot = self.cache.snapshot(&stored.scope, None);
         let objects = snapshot.objects.into_iter().filter(|object| stored.matches(object)).collect();
         self.resume = Resume::AfterRevision(snapshot.changed_at);
-        self.seen = snapshot.changed_at.max(reached);
+        self.progress = snapshot.changed_at.max(reached);
         self.begin_with(objects)
     }
 
@@ -221,14 +227,14 @@ impl Watch {
     }
 
     /// Goes on with the changes after `revision`.
-    fn go_on_after(&mut self, revision: i64) {
+    fn resume_after(&mut self, revision: i64) {
         self.resume = Resume::AfterRevision(revision);
-        self.known = revision;
+        self.start_revision = revision;
     }
 
     /// The next bookmark comes after the usual time, or just before the end if that is
     /// sooner.
-    fn plan_bookmark(&mut self, now: Instant) {
+    fn schedule_bookmark(&mut self, now: Instant) {
         let usual = now + Duration::from_secs(BOOKMARK_S);
         let last = self.deadline.checked_sub(Duration::from_secs(LAST_BOOKMARK_S)).unwrap_or(now);
         self.next_bookmark = if last > now && last < usual { last } else { usual };
@@ -257,8 +263,8 @@ impl Watch {
     /// The frame of an event that has come already, if that is what is next.
     fn ready_frame(&mut self) -> Option<Bytes> {
         while !self.ended && self.failure.is_none() && self.initial.is_empty() && !self.initial_end {
-            let event = self.backlog.pop_front().or_else(|| self.subscription.as_mut()?.ready())?;
-            if let Some(frame) = self.tell(&event) {
+            let event = self.backlog.pop_front().or_else(|| self.subscription.as_mut()?.try_recv())?;
+            if let Some(frame) = self.process_event(&event) {
                 return Some(frame);
             }
         }
@@ -281,7 +287,7 @@ impl Watch {
                 return Some(self.bookmark(true));
             }
             if let Some(event) = self.backlog.pop_front() {
-                if let Some(frame) = self.tell(&event) {
+                if let Some(frame) = self.process_event(&event) {
                     return Some(frame);
                 }
                 continue;
@@ -293,12 +299,12 @@ impl Watch {
     }
 
     /// The frame of an event, if it is news to the client and it asked for such.
-    fn tell(&mut self, event: &Event) -> Option<Bytes> {
+    fn process_event(&mut self, event: &Event) -> Option<Bytes> {
         self.resume = Resume::AfterSequence(event.sequence);
-        if event.revision <= self.known {
+        if event.revision <= self.start_revision {
             return None;
         }
-        self.seen = self.seen.max(event.revision);
+        self.progress = self.progress.max(event.revision);
         self.frame(event)
     }
 
@@ -325,11 +331,11 @@ impl Watch {
                 }
                 None
             }
-            () = &mut self.timer => self.wake(Instant::now()),
+            () = &mut self.timer => self.on_timer(Instant::now()),
         }
     }
 
-    fn wake(&mut self, now: Instant) -> Option<Bytes> {
+    fn on_timer(&mut self, now: Instant) -> Option<Bytes> {
         if now >= self.deadline {
             self.ended = true;
             return None;
@@ -337,13 +343,13 @@ impl Watch {
         // The revision is read before the queue is found empty: everything up to it was in
         // the queue by then.
         let reached = self.caches.progress();
-        if let Some(event) = self.subscription.as_mut().and_then(Subscription::ready) {
+        if let Some(event) = self.subscription.as_mut().and_then(Subscription::try_recv) {
             self.backlog.push_back(event);
             self.next_bookmark = now + Duration::from_millis(BOOKMARK_RETRY_MS);
             return None;
         }
-        self.seen = self.seen.max(reached);
-        self.plan_bookmark(now);
+        self.progress = self.progress.max(reached);
+        self.schedule_bookmark(now);
         Some(self.bookmark(false))
     }
 
@@ -353,7 +359,7 @@ impl Watch {
             Attached::TooOld { floor } => {
                 let from = match self.resume {
                     Resume::AfterRevision(revision) => revision,
-                    Resume::AfterSequence(_) => self.seen,
+                    Resume::AfterSequence(_) => self.progress,
                 };
                 self.fail(&Status::expired(format!("too old resource version: {from} ({floor})")));
             }
@@ -368,7 +374,7 @@ impl Watch {
     fn initial_chunk(&mut self) -> Bytes {
         if self.format.shape == Shape::Object {
             // Those that follow are converted together, and kept; what fails then fails again below.
-            let ahead = self.initial.len().min(INITIAL_AHEAD);
+            let ahead = self.initial.len().min(INITIAL_BATCH);
             drop(self.row.served_all(&self.initial.make_contiguous()[..ahead]));
         }
         let Some(first) = self.initial.pop_front() else { return Bytes::new() };
@@ -383,61 +389,61 @@ impl Watch {
 
     fn initial_frame(&mut self, object: &Arc<Object>) -> Bytes {
         if self.format.shape == Shape::Object {
-            let frame = self.row.served(object).map(|shown| match self.format.encoding {
-                Encoding::Protobuf => protobuf_frame_of(EventType::Added, shown.json()),
-                _ => Some(shown.frame(EventType::Added)),
+            let frame = self.row.served(object).map(|served| match self.format.encoding {
+                Encoding::Protobuf => protobuf_frame_of(EventType::Added, served.json()),
+                _ => Some(served.frame(EventType::Added)),
             });
-            if let Some(frame) = self.shared(frame) {
+            if let Some(frame) = self.frame_or_error(frame) {
                 return frame;
             }
         }
-        self.shaped(EventType::Added, object.body())
+        self.render_frame(EventType::Added, object.body())
     }
 
     /// A frame that watches of the same encoding share, or the one that ends the watch. `None` when
     /// there is no such frame.
-    fn shared(&mut self, frame: Result<Option<Bytes>, Status>) -> Option<Bytes> {
-        frame.unwrap_or_else(|status| Some(self.last_frame(&status)))
+    fn frame_or_error(&mut self, frame: Result<Option<Bytes>, Status>) -> Option<Bytes> {
+        frame.unwrap_or_else(|status| Some(self.terminate(&status)))
     }
 
     /// The frame that ends the watch: it says why.
-    fn last_frame(&mut self, status: &Status) -> Bytes {
+    fn terminate(&mut self, status: &Status) -> Bytes {
         self.ended = true;
         self.error_frame(status)
     }
 
     fn frame(&mut self, event: &Event) -> Option<Bytes> {
-        let change = match self.selection.change(&self.row, event) {
-            Ok(change) => change?,
-            Err(status) => return Some(self.last_frame(&status)),
+        let event_type = match self.selection.event_type(&self.row, event) {
+            Ok(event_type) => event_type?,
+            Err(status) => return Some(self.terminate(&status)),
         };
         if self.format.shape == Shape::Object {
-            let frame = self.row.watch_frame(event, change, self.format.encoding);
-            if let Some(frame) = self.shared(frame) {
+            let frame = self.row.watch_frame(event, event_type, self.format.encoding);
+            if let Some(frame) = self.frame_or_error(frame) {
                 return Some(frame);
             }
         }
-        Some(self.shaped(change, event.body(change)))
+        Some(self.render_frame(event_type, event.body(event_type)))
     }
 
-    fn shaped(&mut self, change: EventType, body: Bytes) -> Bytes {
-        let columns = !std::mem::replace(&mut self.explained, true);
+    fn render_frame(&mut self, event_type: EventType, body: Bytes) -> Bytes {
+        let columns = !std::mem::replace(&mut self.columns_sent, true);
         let (row, shape) = (&self.row, self.format.shape);
         let frame = if self.format.encoding == Encoding::Protobuf {
             render::shaped_value(row, &body, shape, columns)
-                .and_then(|object| render::event(change.as_str(), &object, Encoding::Protobuf))
+                .and_then(|object| render::event(event_type.as_str(), &object, Encoding::Protobuf))
         } else {
-            render::encode_as(row, body, shape, columns).map(|body| frame_of(change, &body))
+            render::encode_as(row, body, shape, columns).map(|body| frame_of(event_type, &body))
         };
-        frame.unwrap_or_else(|status| self.last_frame(&status))
+        frame.unwrap_or_else(|status| self.terminate(&status))
     }
 
     fn bookmark(&mut self, ends_initial_events: bool) -> Bytes {
-        let columns = !std::mem::replace(&mut self.explained, true);
+        let columns = !std::mem::replace(&mut self.columns_sent, true);
         let shape = self.format.shape;
-        match render::bookmark(&self.row, self.seen, ends_initial_events, shape, columns) {
+        match render::bookmark(&self.row, self.progress, ends_initial_events, shape, columns) {
             Ok(object) => self.event_frame("BOOKMARK", &object),
-            Err(status) => self.last_frame(&status),
+            Err(status) => self.terminate(&status),
         }
     }
 
@@ -453,7 +459,7 @@ impl Watch {
 }
 
 /// How many of the objects that a watch begins with are converted together.
-const INITIAL_AHEAD: usize = 200;
+const INITIAL_BATCH: usize = 200;
 
 /// Longest life of a watch, in seconds: a client may ask for no more than a year.
 const MAX_TIMEOUT_S: u64 = 365 * 24 * 3600;

@@ -22,6 +22,6 @@ pub(crate) struct Peer {
 }
 
 /// The identity of the server towards itself.
-pub(crate) fn own_identity() -> UserInfo {
+pub(crate) fn loopback_user() -> UserInfo {
     UserInfo::new("system:apiserver", [UserInfo::MASTERS])
 }

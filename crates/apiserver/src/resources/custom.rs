@@ -21,7 +21,7 @@ pub(crate) struct ScalePaths {
 
 /// What only custom resources have.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Custom {
+pub(crate) struct CrdInfo {
     /// Name of the definition.
     pub(crate) definition: String,
     /// Where its scale subresource looks.
@@ -34,33 +34,34 @@ pub(crate) struct Custom {
 
 impl ScalePaths {
     /// What is wrong with the fields of a custom resource that its Scale shows, unless they are as they were.
-    pub(crate) fn errors(&self, object: &Value, old: Option<&Value>) -> FieldErrors {
+    pub(crate) fn validate(&self, object: &Value, old: Option<&Value>) -> FieldErrors {
         let changed = |path: &[String]| {
-            at(object, path).filter(|value| old.and_then(|old| at(old, path)).is_none_or(|old| old != *value))
+            value_at(object, path)
+                .filter(|value| old.and_then(|old| value_at(old, path)).is_none_or(|old| old != *value))
         };
         let mut errors = FieldErrors::new();
         for path in [&self.spec_replicas, &self.status_replicas] {
             let Some(value) = changed(path) else { continue };
-            let why = match value.as_i64() {
-                None => misread(path, value, "int64"),
+            let detail = match value.as_i64() {
+                None => type_mismatch(path, value, "int64"),
                 Some(..0) => "should be a non-negative integer".to_owned(),
                 Some(count) if count > i64::from(i32::MAX) => {
                     format!("should be less than or equal to {}", i32::MAX)
                 }
                 Some(_) => continue,
             };
-            errors.push(FieldError::invalid(json_path(path), value.as_i64().unwrap_or_default(), why));
+            errors.push(FieldError::invalid(json_path(path), value.as_i64().unwrap_or_default(), detail));
         }
         if let Some(value) = changed(&self.label_selector).filter(|value| !value.is_string()) {
-            let why = misread(&self.label_selector, value, "string");
-            errors.push(FieldError::invalid(json_path(&self.label_selector), "", why));
+            let detail = type_mismatch(&self.label_selector, value, "string");
+            errors.push(FieldError::invalid(json_path(&self.label_selector), "", detail));
         }
         errors
     }
 }
 
 /// The value at a path of member names; nothing at the empty path.
-pub(crate) fn at<'a>(object: &'a Value, path: &[String]) -> Option<&'a Value> {
+pub(crate) fn value_at<'a>(object: &'a Value, path: &[String]) -> Option<&'a Value> {
     if path.is_empty() {
         return None;
     }
@@ -72,8 +73,8 @@ pub(crate) fn json_path(path: &[String]) -> String {
     format!(".{}", path.join("."))
 }
 
-fn misread(path: &[String], value: &Value, wanted: &str) -> String {
-    let is = match value {
+fn type_mismatch(path: &[String], value: &Value, requested: &str) -> String {
+    let actual = match value {
         Value::Null => "<nil>",
         Value::Bool(_) => "bool",
         Value::Number(number) if number.is_i64() => "int64",
@@ -82,22 +83,24 @@ fn misread(path: &[String], value: &Value, wanted: &str) -> String {
         Value::Array(_) => "[]interface {}",
         Value::Object(_) => "map[string]interface {}",
     };
-    format!("{} accessor error: {value} is of the type {is}, expected {wanted}", json_path(path))
+    format!("{} accessor error: {value} is of the type {actual}, expected {requested}", json_path(path))
 }
 
 /// Warns of new finalizers that others may take for their own.
 pub(crate) fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let stored: BTreeSet<&str> = old.map(meta::finalizers).unwrap_or_default().into_iter().collect();
-    let wanted: BTreeSet<&str> = meta::finalizers(new).into_iter().collect();
+    let requested: BTreeSet<&str> = meta::finalizers(new).into_iter().collect();
     let mut warnings = Vec::new();
-    for &finalizer in wanted.difference(&stored) {
-        let mut wrong = names::qualified_name(finalizer);
+    for &finalizer in requested.difference(&stored) {
+        let mut problems = names::qualified_name(finalizer);
         if !finalizer.contains('/') && !matches!(finalizer, "foregroundDeletion" | "kubernetes" | "orphan") {
-            let why = "prefer a domain-qualified finalizer name including a path (/) to avoid accidental conflicts with \
+            let detail = "prefer a domain-qualified finalizer name including a path (/) to avoid accidental conflicts with \
                        other finalizer writers";
-            wrong.push(why.to_owned());
+            problems.push(detail.to_owned());
         }
-        warnings.extend(wrong.into_iter().map(|why| format!("metadata.finalizers: {finalizer:?}: {why}")));
+        warnings.extend(
+            problems.into_iter().map(|detail| format!("metadata.finalizers: {finalizer:?}: {detail}")),
+        );
     }
     warnings
 }
@@ -135,9 +138,9 @@ mod tests {
             ),
         ];
         for (object, want) in rows {
-            let told = paths.errors(&object, None);
+            let told = paths.validate(&object, None);
             assert_eq!(told.iter().map(|error| error.path.as_str()).collect::<Vec<_>>(), want, "{object}");
-            assert!(paths.errors(&object, Some(&object)).is_empty());
+            assert!(paths.validate(&object, Some(&object)).is_empty());
         }
     }
 }

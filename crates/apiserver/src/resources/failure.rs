@@ -3,7 +3,7 @@
 use coracle_api::status::Status;
 
 use crate::request::Verb;
-use crate::resources::Row;
+use crate::resources::ResourceRow;
 
 /// 404 for a resource that the group and version do not have.
 pub(crate) fn resource_not_found() -> Status {
@@ -12,7 +12,7 @@ pub(crate) fn resource_not_found() -> Status {
 
 /// 405 for a verb that a kind or a part of it does not have. Of custom kinds, and of a watch of what can be
 /// listed only, the answer says which kind it is.
-pub(crate) fn no_such_verb(row: &Row, verb: Verb) -> Status {
+pub(crate) fn no_such_verb(row: &ResourceRow, verb: Verb) -> Status {
     let resource = &row.resource;
     if row.is_custom() || (verb == Verb::Watch && resource.has_verb(Verb::List.as_str())) {
         return Status::method_not_allowed(&resource.group, &resource.plural, verb.as_str());
@@ -21,26 +21,33 @@ pub(crate) fn no_such_verb(row: &Row, verb: Verb) -> Status {
 }
 
 /// 404 for a part that a kind's objects do not have.
-pub(crate) fn no_such_part(row: &Row, name: Option<&str>) -> Status {
+pub(crate) fn no_such_subresource(row: &ResourceRow, name: Option<&str>) -> Status {
     if row.is_custom() { object_not_found(row, name.unwrap_or_default()) } else { resource_not_found() }
 }
 
 /// 404 for an object.
-pub(crate) fn object_not_found(row: &Row, name: &str) -> Status {
+pub(crate) fn object_not_found(row: &ResourceRow, name: &str) -> Status {
     Status::not_found(&row.resource.group, &row.resource.plural, name)
 }
 
 /// 409 for a write that lost a race it may not retry.
-pub(crate) fn object_modified(row: &Row, name: &str) -> Status {
+pub(crate) fn object_modified(row: &ResourceRow, name: &str) -> Status {
     Status::modified(&row.resource.group, &row.resource.plural, name)
 }
 
 /// 409 for an object that has the name of the one that was meant, and another uid; `part` is that of the
 /// resource that looks, such as `/scale`. An object that is not there has none.
-pub(crate) fn other_uid(row: &Row, part: &str, name: &str, wanted: &str, found: &str) -> Status {
-    let plural = format!("{}{part}", row.resource.plural);
-    let why = format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {found}");
-    Status::conflict(&row.resource.group, &plural, name, why)
+pub(crate) fn uid_mismatch(
+    row: &ResourceRow,
+    subresource: &str,
+    name: &str,
+    expected: &str,
+    found: &str,
+) -> Status {
+    let plural = format!("{}{subresource}", row.resource.plural);
+    let message =
+        format!("Precondition failed: UID in precondition: {expected}, UID in object meta: {found}");
+    Status::conflict(&row.resource.group, &plural, name, message)
 }
 
 /// 409 for a Service whose addresses or ports other masters kept taking.

@@ -17,9 +17,9 @@ use coracle_machinery::{convert, decode, defaults, kinds};
 use coracle_store::KeyValue;
 use serde_json::Value;
 
-use crate::resources::recent::RecentFacts;
+use crate::resources::recent::RecentAttributes;
 use crate::resources::schema::{CustomSchema, SchemaRef};
-use crate::resources::{Row, SelectableFields, outline};
+use crate::resources::{ResourceRow, SelectableFields, outline};
 use crate::storage::envelope::{Stored, write_type};
 use crate::storage::{Codec, Encryption, EnvelopeError, Keyring, SelectionAttributes, key};
 
@@ -40,9 +40,9 @@ pub(crate) struct StoredKind {
     /// The `apiVersion` that objects are stored with.
     pub(crate) api_version: String,
     /// What the JSON of objects in this version begins with; empty for built-in kinds, which never lie in another.
-    head: Vec<u8>,
+    json_prefix: Vec<u8>,
     /// Whether objects that still lie in another version only have to be renamed.
-    pub(crate) is_renamed: bool,
+    pub(crate) converts_by_rename: bool,
     schema: SchemaRef,
     schema_version: u32,
     rules: &'static dyn Kind,
@@ -51,9 +51,9 @@ pub(crate) struct StoredKind {
     /// Those of a built-in kind.
     field_names: &'static [&'static str],
     keys: Option<Arc<Keyring>>,
-    recent: RecentFacts,
+    recent: RecentAttributes,
     /// Where the registry's table of settings has the kind, if it does, once somebody has looked.
-    pub(crate) settings_at: OnceLock<Option<usize>>,
+    pub(crate) settings_index: OnceLock<Option<usize>>,
 }
 
 impl StoredKind {
@@ -67,16 +67,16 @@ impl StoredKind {
             plural: row.plural.clone(),
             kind: row.kind.clone(),
             api_version: row.api_version(),
-            head: Vec::new(),
-            is_renamed: false,
+            json_prefix: Vec::new(),
+            converts_by_rename: false,
             schema: SchemaRef::Builtin(row.schema.clone()),
             schema_version: BUILTIN_SCHEMA_VERSION,
             rules,
             custom_fields: SelectableFields::default(),
             field_names: rules.field_names(),
             keys: None,
-            recent: RecentFacts::default(),
-            settings_at: OnceLock::new(),
+            recent: RecentAttributes::default(),
+            settings_index: OnceLock::new(),
         }
     }
 
@@ -85,11 +85,11 @@ impl StoredKind {
         row: &Resource,
         schema: Arc<CustomSchema>,
         fields: SelectableFields,
-        is_renamed: bool,
+        converts_by_rename: bool,
     ) -> Self {
         let [a, b, c, d, ..] = *schema.digest();
-        let mut head = Vec::new();
-        write_type(&row.api_version(), &row.kind, &mut head);
+        let mut json_prefix = Vec::new();
+        write_type(&row.api_version(), &row.kind, &mut json_prefix);
         Self {
             path: key::kind_path(&row.group, &row.plural),
             prefix: key::prefix(&row.group, &row.plural),
@@ -97,8 +97,8 @@ impl StoredKind {
             plural: row.plural.clone(),
             kind: row.kind.clone(),
             api_version: row.api_version(),
-            head,
-            is_renamed,
+            json_prefix,
+            converts_by_rename,
             schema: SchemaRef::Custom(schema),
             // Differs whenever the schema does, so that objects get new defaults when they are read.
             schema_version: u32::from_be_bytes([a, b, c, d]),
@@ -106,20 +106,20 @@ impl StoredKind {
             custom_fields: fields,
             field_names: &[],
             keys: None,
-            recent: RecentFacts::default(),
-            settings_at: OnceLock::new(),
+            recent: RecentAttributes::default(),
+            settings_index: OnceLock::new(),
         }
     }
 
     /// The same kind, encrypted if the settings say so.
-    pub(crate) fn encrypted(mut self, encryption: &Encryption) -> Self {
-        self.keys = encryption.of(&self.group, &self.plural);
+    pub(crate) fn with_encryption(mut self, encryption: &Encryption) -> Self {
+        self.keys = encryption.keyring(&self.group, &self.plural);
         self
     }
 
     /// The id of the key that its values are sealed with from now on; 0 for none.
     pub(crate) fn key_id(&self) -> u32 {
-        let writer = self.keys.as_ref().and_then(|keys| keys.writer().ok()?);
+        let writer = self.keys.as_ref().and_then(|keys| keys.write_key().ok()?);
         writer.map_or(0, |writer| writer.id())
     }
 
@@ -145,7 +145,7 @@ impl StoredKind {
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.schema_version == other.schema_version
             && self.api_version == other.api_version
-            && self.is_renamed == other.is_renamed
+            && self.converts_by_rename == other.converts_by_rename
             && self.kind == other.kind
             && self.custom_fields == other.custom_fields
     }
@@ -159,7 +159,7 @@ impl StoredKind {
 
     /// Whether the JSON of a stored object is in the version that objects are stored with now.
     pub(crate) fn is_current(&self, json: &[u8]) -> bool {
-        json.starts_with(&self.head)
+        json.starts_with(&self.json_prefix)
     }
 
     fn attributes(&self, object: &Value) -> SelectionAttributes {
@@ -192,7 +192,7 @@ impl Codec for StoredKind {
     fn decode(&self, kv: &KeyValue) -> Result<(Stored, SelectionAttributes), EnvelopeError> {
         let stored = Stored::decode(&kv.value, self.keys.as_deref(), &kv.key)?;
         let is_current = self.is_current(&stored.json);
-        if !is_current && !self.is_renamed {
+        if !is_current && !self.converts_by_rename {
             let attributes = self.attributes(&stored.value()?);
             return Ok((stored, attributes));
         }
@@ -200,8 +200,8 @@ impl Codec for StoredKind {
             if let Some(attributes) = self.recent.take(&stored.json) {
                 return Ok((stored, attributes));
             }
-            let seen = outline::read(&stored.json, self.field_names, &self.custom_fields);
-            let attributes = self.attributes(&seen.map_err(|e| EnvelopeError::Json(e.to_string()))?);
+            let partial = outline::read(&stored.json, self.field_names, &self.custom_fields);
+            let attributes = self.attributes(&partial.map_err(|e| EnvelopeError::Json(e.to_string()))?);
             return Ok((stored, attributes));
         }
         let mut object = stored.value()?;
@@ -220,7 +220,7 @@ impl Codec for StoredKind {
 
 /// What is served at one moment.
 pub struct ResourceIndex {
-    rows: Vec<Arc<Row>>,
+    rows: Vec<Arc<ResourceRow>>,
     by_plural: HashMap<String, Vec<usize>>,
     generation: u64,
 }
@@ -229,28 +229,28 @@ impl ResourceIndex {
     /// The built-in kinds.
     #[cfg(test)]
     pub(crate) fn builtin() -> Self {
-        Self::encrypted(&Encryption::default())
+        Self::with_builtins(&Encryption::default())
     }
 
     /// The built-in kinds, of which some are encrypted.
-    pub(crate) fn encrypted(encryption: &Encryption) -> Self {
+    pub(crate) fn with_builtins(encryption: &Encryption) -> Self {
         let mut kinds: HashMap<String, Arc<StoredKind>> = HashMap::new();
         let alias = |row: &Resource| convert::builtin(&row.group, &row.version, &row.plural);
         for row in resource::builtin() {
             if alias(row).is_none() {
-                let stored = StoredKind::builtin(row).encrypted(encryption);
+                let stored = StoredKind::builtin(row).with_encryption(encryption);
                 kinds.insert(stored.path().to_owned(), Arc::new(stored));
             }
         }
-        let made = |row: &Resource| {
+        let build_row = |row: &Resource| {
             let stored = kinds.get(&key::kind_path(row.storage_group(), &row.plural))?;
-            Some(Arc::new(Row::builtin(row, stored.clone(), alias(row))))
+            Some(Arc::new(ResourceRow::builtin(row, stored.clone(), alias(row))))
         };
-        let rows = resource::builtin().iter().filter_map(made).collect();
-        Self::of(rows, 1)
+        let rows = resource::builtin().iter().filter_map(build_row).collect();
+        Self::from_rows(rows, 1)
     }
 
-    fn of(rows: Vec<Arc<Row>>, generation: u64) -> Self {
+    fn from_rows(rows: Vec<Arc<ResourceRow>>, generation: u64) -> Self {
         let mut by_plural: HashMap<String, Vec<usize>> = HashMap::new();
         for (at, row) in rows.iter().enumerate() {
             by_plural.entry(row.resource.plural.to_string()).or_default().push(at);
@@ -259,20 +259,21 @@ impl ResourceIndex {
     }
 
     /// This index with the rows of one definition put in the place of those it had.
-    pub(crate) fn with_definition(&self, definition: &str, rows: Vec<Arc<Row>>) -> Self {
-        let belongs = |row: &Row| row.custom.as_ref().is_some_and(|custom| custom.definition == definition);
-        let mut all: Vec<Arc<Row>> = self.rows.iter().filter(|row| !belongs(row)).cloned().collect();
+    pub(crate) fn with_definition(&self, definition: &str, rows: Vec<Arc<ResourceRow>>) -> Self {
+        let belongs =
+            |row: &ResourceRow| row.custom.as_ref().is_some_and(|custom| custom.definition == definition);
+        let mut all: Vec<Arc<ResourceRow>> = self.rows.iter().filter(|row| !belongs(row)).cloned().collect();
         all.extend(rows);
-        Self::of(all, self.generation + 1)
+        Self::from_rows(all, self.generation + 1)
     }
 
     /// This index with the rows of definitions that it did not have.
-    pub(crate) fn with_more(&self, rows: Vec<Arc<Row>>) -> Self {
-        Self::of(self.rows.iter().cloned().chain(rows).collect(), self.generation + 1)
+    pub(crate) fn with_rows(&self, rows: Vec<Arc<ResourceRow>>) -> Self {
+        Self::from_rows(self.rows.iter().cloned().chain(rows).collect(), self.generation + 1)
     }
 
     /// The rows of one definition.
-    pub(crate) fn of_definition<'a>(&'a self, definition: &'a str) -> impl Iterator<Item = &'a Arc<Row>> {
+    pub(crate) fn crd_rows<'a>(&'a self, definition: &'a str) -> impl Iterator<Item = &'a Arc<ResourceRow>> {
         self.rows
             .iter()
             .filter(move |row| row.custom.as_ref().is_some_and(|custom| custom.definition == definition))
@@ -286,13 +287,13 @@ impl ResourceIndex {
 
     /// Every row: the built-in ones in discovery's order, then custom ones in the order in
     /// which they were established.
-    pub fn rows(&self) -> impl Iterator<Item = &Arc<Row>> {
+    pub fn rows(&self) -> impl Iterator<Item = &Arc<ResourceRow>> {
         self.rows.iter()
     }
 
     /// The row of a resource.
     #[must_use]
-    pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Row>> {
+    pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<ResourceRow>> {
         self.by_plural
             .get(plural)?
             .iter()
@@ -301,7 +302,7 @@ impl ResourceIndex {
     }
 
     /// The row that shows a resource of `group` as it is stored.
-    pub(crate) fn find_stored(&self, group: &str, plural: &str) -> Option<&Arc<Row>> {
+    pub(crate) fn find_stored(&self, group: &str, plural: &str) -> Option<&Arc<ResourceRow>> {
         self.by_plural
             .get(plural)?
             .iter()
@@ -311,7 +312,7 @@ impl ResourceIndex {
 
     /// The row of a kind.
     #[must_use]
-    pub fn by_kind(&self, group: &str, version: &str, kind: &str) -> Option<&Arc<Row>> {
+    pub fn by_kind(&self, group: &str, version: &str, kind: &str) -> Option<&Arc<ResourceRow>> {
         self.rows.iter().find(|row| {
             row.resource.kind == kind && row.resource.group == group && row.resource.version == version
         })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use coracle_api::status::Status;
 
-use crate::resources::{ResourceIndex, Row};
+use crate::resources::{ResourceIndex, ResourceRow};
 use crate::storage::{KeyScope, Object, SelectionPredicate, Storage, VersionMatch};
 
 /// Reads what is stored of the kinds that are served; cheap to clone. It never writes.
@@ -41,7 +41,7 @@ impl Lister {
         let index = self.resources();
         let Some(row) = index.find_stored(group, plural) else { return Ok(None) };
         let Ok(key) = row.key(namespace, name) else { return Ok(None) };
-        if let Some(object) = self.storage.caches.kind(&row.stored).await?.get(key.tail()) {
+        if let Some(object) = self.storage.caches.get_or_load(&row.stored).await?.get(key.tail()) {
             return Ok(Some(object));
         }
         // Boxed, since most that is looked up is there.
@@ -52,7 +52,7 @@ impl Lister {
     ///
     /// # Errors
     /// 404 when it is not there; when the store does not answer.
-    pub(crate) async fn lookup_newest(
+    pub(crate) async fn get_latest(
         &self,
         group: &str,
         plural: &str,
@@ -70,8 +70,8 @@ impl Lister {
     ///
     /// # Errors
     /// When the store does not answer.
-    pub(crate) async fn everything(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, Status> {
-        self.cached(group, plural, &KeyScope::All).await
+    pub(crate) async fn list(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, Status> {
+        self.list_scope(group, plural, &KeyScope::All).await
     }
 
     /// Every object of a kind in a namespace that the cache knows: of the kinds that admission reads,
@@ -79,20 +79,20 @@ impl Lister {
     ///
     /// # Errors
     /// When the store does not answer.
-    pub(crate) async fn cached_in(
+    pub(crate) async fn list_in(
         &self,
         group: &str,
         plural: &str,
         namespace: &str,
     ) -> Result<Vec<Arc<Object>>, Status> {
-        self.cached(group, plural, &KeyScope::Namespace(namespace.to_owned())).await
+        self.list_scope(group, plural, &KeyScope::Namespace(namespace.to_owned())).await
     }
 
     /// Every object of a kind in a namespace as they are now.
     ///
     /// # Errors
     /// When the store does not answer.
-    pub(crate) async fn newest_in(
+    pub(crate) async fn list_latest_in(
         &self,
         group: &str,
         plural: &str,
@@ -100,14 +100,18 @@ impl Lister {
     ) -> Result<Vec<Arc<Object>>, Status> {
         let index = self.resources();
         let Some(row) = index.find_stored(group, plural) else { return Ok(Vec::new()) };
-        self.newest(row, KeyScope::Namespace(namespace.to_owned())).await
+        self.list_latest(row, KeyScope::Namespace(namespace.to_owned())).await
     }
 
     /// Every object of a row in `scope` as they are now.
     ///
     /// # Errors
     /// When the store does not answer.
-    pub(crate) async fn newest(&self, row: &Row, scope: KeyScope) -> Result<Vec<Arc<Object>>, Status> {
+    pub(crate) async fn list_latest(
+        &self,
+        row: &ResourceRow,
+        scope: KeyScope,
+    ) -> Result<Vec<Arc<Object>>, Status> {
         let predicate = SelectionPredicate::everything(scope);
         let page = self.storage.list(&row.stored, &predicate, VersionMatch::MostRecent, None, None).await?;
         Ok(page.objects)
@@ -117,7 +121,7 @@ impl Lister {
     ///
     /// # Errors
     /// When the store does not answer.
-    pub(crate) async fn cached(
+    pub(crate) async fn list_scope(
         &self,
         group: &str,
         plural: &str,
@@ -125,6 +129,6 @@ impl Lister {
     ) -> Result<Vec<Arc<Object>>, Status> {
         let index = self.resources();
         let Some(row) = index.find_stored(group, plural) else { return Ok(Vec::new()) };
-        Ok(self.storage.caches.kind(&row.stored).await?.snapshot(scope, None).objects)
+        Ok(self.storage.caches.get_or_load(&row.stored).await?.snapshot(scope, None).objects)
     }
 }

@@ -24,11 +24,11 @@ pub(crate) mod schema;
 mod selectable;
 mod version;
 
-pub(crate) use custom::{Custom, ScalePaths};
+pub(crate) use custom::{CrdInfo, ScalePaths};
 pub(crate) use forms::{InternalObject, ServedObject};
 pub use index::ResourceIndex;
 pub(crate) use index::StoredKind;
 pub(crate) use lister::Lister;
-pub use row::Row;
+pub use row::ResourceRow;
 pub(crate) use row::SCALE;
 pub(crate) use selectable::SelectableFields;

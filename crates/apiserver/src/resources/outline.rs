@@ -39,25 +39,25 @@ enum OutlineLevel<'a> {
         names: &'a [&'a str],
     },
     /// Something below a member: kept if it is a scalar.
-    Detail,
+    ScalarOnly,
     Whole,
 }
 
 impl OutlineLevel<'_> {
     /// What is kept of a member of this.
-    fn below<'a>(&'a self, key: &'a str) -> OutlineLevel<'a> {
+    fn child<'a>(&'a self, key: &'a str) -> OutlineLevel<'a> {
         match *self {
             // Custom resources select fields at any depth.
-            OutlineLevel::Root { custom, .. } if custom.is_within(key) => OutlineLevel::Whole,
+            OutlineLevel::Root { custom, .. } if custom.has_field_under(key) => OutlineLevel::Whole,
             OutlineLevel::Root { names, .. } => OutlineLevel::Member { name: key, names },
             OutlineLevel::Member { name: "metadata", .. } if key == "labels" => OutlineLevel::Whole,
             OutlineLevel::Member { name, names } => {
                 let is_named = |full: &&str| {
                     full.strip_prefix(name).and_then(|rest| rest.strip_prefix('.')) == Some(key)
                 };
-                if names.iter().any(is_named) { OutlineLevel::Whole } else { OutlineLevel::Detail }
+                if names.iter().any(is_named) { OutlineLevel::Whole } else { OutlineLevel::ScalarOnly }
             }
-            OutlineLevel::Detail | OutlineLevel::Whole => OutlineLevel::Whole,
+            OutlineLevel::ScalarOnly | OutlineLevel::Whole => OutlineLevel::Whole,
         }
     }
 }
@@ -82,12 +82,12 @@ impl<'de> Visitor<'de> for OutlineLevel<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
         let mut out = Map::new();
-        if let OutlineLevel::Detail = self {
+        if let OutlineLevel::ScalarOnly = self {
             while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
             return Ok(Value::Null);
         }
         while let Some(Key(key)) = map.next_key()? {
-            let value = map.next_value_seed(self.below(&key))?;
+            let value = map.next_value_seed(self.child(&key))?;
             if !value.is_null() {
                 out.insert(key.into_owned(), value);
             }

@@ -18,19 +18,19 @@ const OBJECT_BYTES_MAX: usize = 16 * 1024;
 
 /// The facts of one kind's last writes, once anybody has asked for some: kinds that nobody watches need none.
 #[derive(Default)]
-pub(super) struct RecentFacts {
-    wanted: AtomicBool,
-    all: Mutex<VecDeque<(Bytes, SelectionAttributes)>>,
+pub(super) struct RecentAttributes {
+    is_enabled: AtomicBool,
+    entries: Mutex<VecDeque<(Bytes, SelectionAttributes)>>,
 }
 
-impl RecentFacts {
+impl RecentAttributes {
     /// Remembers the facts of an object by its JSON.
     pub(super) fn put(&self, json: &Bytes, attributes: impl FnOnce() -> SelectionAttributes) {
-        if json.len() > OBJECT_BYTES_MAX || !self.wanted.load(Ordering::Relaxed) {
+        if json.len() > OBJECT_BYTES_MAX || !self.is_enabled.load(Ordering::Relaxed) {
             return;
         }
         let attributes = attributes();
-        let mut all = self.all.lock();
+        let mut all = self.entries.lock();
         if all.len() == OBJECTS_MAX {
             all.pop_front();
         }
@@ -39,8 +39,8 @@ impl RecentFacts {
 
     /// The facts of the object with this JSON, which are forgotten.
     pub(super) fn take(&self, json: &Bytes) -> Option<SelectionAttributes> {
-        self.wanted.store(true, Ordering::Relaxed);
-        let mut all = self.all.lock();
+        self.is_enabled.store(true, Ordering::Relaxed);
+        let mut all = self.entries.lock();
         let at = all.iter().position(|(known, _)| known == json)?;
         all.remove(at).map(|(_, attributes)| attributes)
     }
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn the_last_writes_are_known_once() {
-        let recent = RecentFacts::default();
+        let recent = RecentAttributes::default();
         let json = |n: usize| Bytes::from(format!("{{\"n\":{n}}}"));
         let attributes = |n: usize| SelectionAttributes::new(None, vec![("n".into(), n.to_string())]);
         recent.put(&json(0), || panic!("nobody has asked"));

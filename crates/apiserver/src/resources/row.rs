@@ -18,29 +18,29 @@ use crate::request::Encoding;
 use crate::resources::custom::finalizer_warnings;
 use crate::resources::forms::{InternalObject, ServedObject, ServedView};
 use crate::resources::schema::{CustomSchema, SchemaRef};
-use crate::resources::version::Version;
-use crate::resources::{Custom, SelectableFields, StoredKind, failure};
+use crate::resources::version::VersionConverter;
+use crate::resources::{CrdInfo, SelectableFields, StoredKind, failure};
 use crate::storage::{Codec as _, Event, EventType, Object, ObjectKey, Stored, frame_of, protobuf_frame_of};
 
 /// The schema of a Scale.
 pub(crate) const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 
 /// A resource in one version, as it is served.
-pub struct Row {
+pub struct ResourceRow {
     /// Its row of the resource table.
     pub resource: Resource,
     pub(crate) schema: SchemaRef,
     pub(crate) rules: &'static dyn Kind,
     pub(crate) stored: Arc<StoredKind>,
-    pub(crate) custom: Option<Custom>,
+    pub(crate) custom: Option<CrdInfo>,
     pub(crate) api_version: String,
     /// Where objects are stored in another form than the row's.
-    version: Option<Version>,
+    converter: Option<VersionConverter>,
     /// The CEL rules of a custom resource, compiled when they are first needed.
-    value_rules: OnceLock<custom::Rules>,
+    cel_rules: OnceLock<custom::Rules>,
 }
 
-impl Row {
+impl ResourceRow {
     /// A built-in row; `alias` says how its objects are stored if not in its own form.
     pub(crate) fn builtin(
         resource: &Resource,
@@ -53,8 +53,9 @@ impl Row {
             rules: kinds::rules(&resource.group, &resource.kind),
             stored,
             custom: None,
-            version: alias.map(|alias| Version::new(Box::new(alias.conversion), SelectableFields::default())),
-            value_rules: OnceLock::new(),
+            converter: alias
+                .map(|alias| VersionConverter::new(Box::new(alias.conversion), SelectableFields::default())),
+            cel_rules: OnceLock::new(),
             resource: resource.clone(),
         }
     }
@@ -64,7 +65,7 @@ impl Row {
         resource: Resource,
         schema: Arc<CustomSchema>,
         stored: Arc<StoredKind>,
-        custom: Custom,
+        custom: CrdInfo,
         conversion: Option<Box<dyn Conversion>>,
     ) -> Self {
         Self {
@@ -72,9 +73,9 @@ impl Row {
             schema: SchemaRef::Custom(schema),
             rules: kinds::rules(&resource.group, &resource.kind),
             stored,
-            version: conversion.map(|conversion| Version::new(conversion, custom.fields.clone())),
+            converter: conversion.map(|conversion| VersionConverter::new(conversion, custom.fields.clone())),
             custom: Some(custom),
-            value_rules: OnceLock::new(),
+            cel_rules: OnceLock::new(),
             resource,
         }
     }
@@ -105,12 +106,15 @@ impl Row {
     /// For names that no object can have, since they would leave the kind's place in the store: 400 for those
     /// that are no segment of a path, else 404.
     pub(crate) fn key(&self, namespace: &str, name: &str) -> Result<ObjectKey, Status> {
-        let why = names::path_segment(name);
-        if !why.is_empty() {
-            return Err(Status::bad_request(format!("Name parameter invalid: {name:?}: {}", why.join(";"))));
+        let errors = names::path_segment(name);
+        if !errors.is_empty() {
+            return Err(Status::bad_request(format!(
+                "Name parameter invalid: {name:?}: {}",
+                errors.join(";")
+            )));
         }
-        let is_elsewhere = !names::path_segment(namespace).is_empty();
-        if name.is_empty() || is_elsewhere || name.contains('\0') || namespace.contains('\0') {
+        let is_bad_namespace = !names::path_segment(namespace).is_empty();
+        if name.is_empty() || is_bad_namespace || name.contains('\0') || namespace.contains('\0') {
             return Err(failure::object_not_found(self, name));
         }
         Ok(ObjectKey::new(self.stored.prefix(), namespace, name))
@@ -118,7 +122,7 @@ impl Row {
 
     /// Whether the row shows objects in the version that they are stored with.
     pub(crate) fn is_storage_version(&self) -> bool {
-        self.version.is_none() || (self.is_custom() && self.stored.api_version == self.api_version)
+        self.converter.is_none() || (self.is_custom() && self.stored.api_version == self.api_version)
     }
 
     /// The fields that field selectors may name, besides `metadata.name` and
@@ -133,22 +137,26 @@ impl Row {
     /// Whether selectors must look at objects as clients see them: only what is stored in the row's own version has
     /// its fields (`has_own_fields` says that one of them is named), and webhooks may change labels.
     pub(crate) fn selects_served(&self, has_own_fields: bool) -> bool {
-        self.is_custom() && self.version.is_some() && (has_own_fields || !self.stored.is_renamed)
+        self.is_custom() && self.converter.is_some() && (has_own_fields || !self.stored.converts_by_rename)
     }
 
     /// Schema and kind of what is posted to a subresource; `None` where that is the object itself.
-    pub(crate) fn subresource_type(&self, part: &Subresource) -> Option<(&'static Schema, Gvk)> {
-        let definition = match &*part.name {
+    pub(crate) fn subresource_type(&self, subresource: &Subresource) -> Option<(&'static Schema, Gvk)> {
+        let definition = match &*subresource.name {
             "binding" => "io.k8s.api.core.v1.Binding",
             "eviction" => "io.k8s.api.policy.v1.Eviction",
             "scale" => SCALE,
             "token" => "io.k8s.api.authentication.v1.TokenRequest",
             _ => return None,
         };
-        let gvk = if part.version.is_empty() {
-            Gvk { kind: part.kind.clone(), ..self.resource.gvk() }
+        let gvk = if subresource.version.is_empty() {
+            Gvk { kind: subresource.kind.clone(), ..self.resource.gvk() }
         } else {
-            Gvk { group: part.group.clone(), version: part.version.clone(), kind: part.kind.clone() }
+            Gvk {
+                group: subresource.group.clone(),
+                version: subresource.version.clone(),
+                kind: subresource.kind.clone(),
+            }
         };
         Some((schema::builtin(definition)?, gvk))
     }
@@ -163,7 +171,7 @@ impl Row {
     ///
     /// # Errors
     /// 500 when there is no schema.
-    pub(crate) fn value_errors(
+    pub(crate) fn validate_custom(
         &self,
         object: &Value,
         old: Option<&Value>,
@@ -171,10 +179,10 @@ impl Row {
     ) -> Result<FieldErrors, Status> {
         let Some(own) = &self.custom else { return Ok(FieldErrors::new()) };
         let schema = self.schema.get()?;
-        let rules = self.value_rules.get_or_init(|| custom::Rules::of(schema));
+        let rules = self.cel_rules.get_or_init(|| custom::Rules::compile(schema));
         let mut errors = custom::validate(object, old, schema, rules, warnings);
         if let Some(paths) = &own.scale {
-            errors.extend(paths.errors(object, old));
+            errors.extend(paths.validate(object, old));
         }
         warnings.extend(finalizer_warnings(object, old));
         Ok(errors)
@@ -193,7 +201,7 @@ impl Row {
     /// # Errors
     /// When it cannot be converted.
     pub(crate) fn to_internal(&self, object: ServedObject) -> Result<InternalObject, Status> {
-        match &self.version {
+        match &self.converter {
             Some(version) if !self.is_custom() => {
                 version.conversion().to_stored(object.0).map(InternalObject)
             }
@@ -206,7 +214,7 @@ impl Row {
     /// # Errors
     /// When the object cannot be converted.
     pub(crate) fn to_served(&self, object: InternalObject) -> Result<ServedObject, Status> {
-        match &self.version {
+        match &self.converter {
             Some(version) if !self.is_custom() => version.conversion().to_served(object.0).map(ServedObject),
             _ => Ok(ServedObject(object.0)),
         }
@@ -238,15 +246,15 @@ impl Row {
         if is_served {
             return Ok(ServedObject(object));
         }
-        if self.stored.is_renamed {
+        if self.stored.converts_by_rename {
             meta::set_type(&mut object, &self.api_version, &self.resource.kind);
             return Ok(ServedObject(object));
         }
-        let stored = match &from.version {
+        let stored = match &from.converter {
             Some(version) if !is_stored => version.conversion().to_stored(object)?,
             _ => object,
         };
-        match &self.version {
+        match &self.converter {
             Some(version) => version.conversion().to_served(stored).map(ServedObject),
             None => Ok(ServedObject(stored)),
         }
@@ -254,7 +262,7 @@ impl Row {
 
     /// Whether clients see another form than the server works on.
     pub(crate) fn is_converted(&self) -> bool {
-        self.version.is_some() && !self.is_custom()
+        self.converter.is_some() && !self.is_custom()
     }
 
     /// The internal form of the JSON of a stored object.
@@ -263,7 +271,7 @@ impl Row {
     /// When it does not parse or cannot be converted.
     pub(crate) fn decode(&self, json: &[u8]) -> Result<InternalObject, Status> {
         let stored: Value = serde_json::from_slice(json).map_err(Status::internal)?;
-        match &self.version {
+        match &self.converter {
             Some(version) if self.is_custom() => version.conversion().to_served(stored).map(InternalObject),
             _ => Ok(InternalObject(stored)),
         }
@@ -274,15 +282,15 @@ impl Row {
     /// # Errors
     /// As of [`Row::decode`].
     pub(crate) fn decode_for_update(&self, json: &[u8]) -> Result<InternalObject, Status> {
-        let mut stored = managed::read(json).map_err(Status::internal)?;
-        let Some(version) = self.version.as_ref().filter(|_| self.is_custom()) else {
+        let mut stored = managed::parse_stored(json).map_err(Status::internal)?;
+        let Some(version) = self.converter.as_ref().filter(|_| self.is_custom()) else {
             return Ok(InternalObject(stored));
         };
         // No conversion changes the managers. As text they can be compared with those of what is written.
-        let managers = stored.pointer("/metadata/managedFields").cloned().unwrap_or_default();
+        let managed_fields = stored.pointer("/metadata/managedFields").cloned().unwrap_or_default();
         managed::parse_fields_v1(&mut stored);
         let mut served = version.conversion().to_served(stored)?;
-        meta::set(&mut served, "managedFields", managers);
+        meta::set(&mut served, "managedFields", managed_fields);
         Ok(InternalObject(served))
     }
 
@@ -291,7 +299,7 @@ impl Row {
     /// # Errors
     /// When it cannot be converted to the stored form.
     pub(crate) fn encode(&self, object: &InternalObject) -> Result<Stored, Status> {
-        match &self.version {
+        match &self.converter {
             Some(version) if self.is_custom() => {
                 let mut served = object.0.clone();
                 managed::parse_fields_v1(&mut served);
@@ -306,7 +314,7 @@ impl Row {
     /// # Errors
     /// As of [`Row::decode`].
     pub(crate) fn served_json(&self, body: Bytes) -> Result<Bytes, Status> {
-        let Some(version) = &self.version else { return Ok(body) };
+        let Some(version) = &self.converter else { return Ok(body) };
         let stored: Value = serde_json::from_slice(&body).map_err(Status::internal)?;
         let served = version.conversion().to_served(stored)?;
         Ok(serde_json::to_vec(&served).map_err(Status::internal)?.into())
@@ -317,7 +325,7 @@ impl Row {
     /// # Errors
     /// As of [`Row::decode`].
     pub(crate) fn served(&self, object: &Arc<Object>) -> Result<Arc<Object>, Status> {
-        match &self.version {
+        match &self.converter {
             Some(version) => version.served(object),
             None => Ok(object.clone()),
         }
@@ -331,7 +339,7 @@ impl Row {
         &self,
         objects: &'a [Arc<Object>],
     ) -> Result<Cow<'a, [Arc<Object>]>, Status> {
-        match &self.version {
+        match &self.converter {
             Some(version) => Ok(Cow::Owned(version.served_all(objects)?)),
             None => Ok(Cow::Borrowed(objects)),
         }
@@ -358,7 +366,7 @@ impl Row {
         encoding: Encoding,
     ) -> Result<Option<Bytes>, Status> {
         let is_protobuf = encoding == Encoding::Protobuf;
-        let Some(version) = &self.version else {
+        let Some(version) = &self.converter else {
             return Ok(if is_protobuf { event.protobuf_frame(ty) } else { Some(event.frame(ty)) });
         };
         let body = match (ty, &event.new, &event.old) {

@@ -36,7 +36,7 @@ impl SchemaRef {
 /// The schema of one version of a custom resource.
 pub(crate) struct CustomSchema {
     /// The `openAPIV3Schema` as JSON.
-    written: Box<[u8]>,
+    json: Box<[u8]>,
     digest: [u8; 32],
     parsed: OnceLock<Result<Schema, Status>>,
 }
@@ -44,8 +44,8 @@ pub(crate) struct CustomSchema {
 impl CustomSchema {
     /// That of a version's `openAPIV3Schema`.
     pub(crate) fn new(schema: &Value) -> Self {
-        let written = schema.to_string().into_bytes().into_boxed_slice();
-        Self { digest: Sha256::digest(&written).into(), written, parsed: OnceLock::new() }
+        let json = schema.to_string().into_bytes().into_boxed_slice();
+        Self { digest: Sha256::digest(&json).into(), json, parsed: OnceLock::new() }
     }
 
     /// Equal for equal schemas.
@@ -59,13 +59,13 @@ impl CustomSchema {
     /// 500 when it is none: a definition with such a schema is refused, so somebody else wrote it.
     pub(crate) fn get(&self) -> Result<&Schema, Status> {
         let parsed = self.parsed.get_or_init(|| {
-            let written: Value = serde_json::from_slice(&self.written).map_err(unreadable)?;
-            schema::from_crd(&written).map_err(|errors| unreadable(format_args!("{errors:?}")))
+            let json: Value = serde_json::from_slice(&self.json).map_err(unreadable)?;
+            schema::from_crd(&json).map_err(|errors| unreadable(format_args!("{errors:?}")))
         });
         parsed.as_ref().map_err(Status::clone)
     }
 }
 
-fn unreadable(why: impl Display) -> Status {
-    Status::internal(format_args!("the stored schema is none: {why}"))
+fn unreadable(error: impl Display) -> Status {
+    Status::internal(format_args!("the stored schema is none: {error}"))
 }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use coracle_api::meta::{self, text};
 use serde_json::Value;
 
-use crate::resources::custom::at;
+use crate::resources::custom::value_at;
 use crate::storage::SelectionAttributes;
 
 /// The selectable fields of one version: the names that selectors have for them, and their paths.
@@ -27,14 +27,14 @@ impl SelectableFields {
     }
 
     /// Whether one of them is the member `name` of an object, or lies in it.
-    pub(crate) fn is_within(&self, name: &str) -> bool {
+    pub(crate) fn has_field_under(&self, name: &str) -> bool {
         self.0.iter().any(|(_, path)| path.first().is_some_and(|first| first == name))
     }
 
     /// The fields with their values as text; empty for what is not there.
     pub(crate) fn values(&self, object: &Value) -> impl Iterator<Item = (Cow<'static, str>, String)> {
         self.0.iter().map(|(name, path)| {
-            let value = match at(object, path) {
+            let value = match value_at(object, path) {
                 Some(Value::String(text)) => text.clone(),
                 Some(Value::Null) | None => String::new(),
                 Some(other) => other.to_string(),
@@ -67,7 +67,7 @@ mod tests {
             assert_eq!(attributes.field(name), Some(value), "{name}");
         }
         assert_eq!(attributes.field("spec"), None);
-        assert!(fields.is_within("spec") && !fields.is_within("port"));
+        assert!(fields.has_field_under("spec") && !fields.has_field_under("port"));
         assert_eq!(SelectableFields::of_version(&json!({})), SelectableFields::default());
     }
 }

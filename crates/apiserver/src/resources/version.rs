@@ -15,7 +15,7 @@ use crate::resources::SelectableFields;
 use crate::storage::{Object, Stored};
 
 /// Bytes of converted objects that one row keeps.
-const VIEWS_BYTES_MAX: usize = 4 * 1024 * 1024;
+const CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Objects that are converted in one go, and their bytes as JSON: a webhook takes and answers them in
 /// one body each.
@@ -26,7 +26,7 @@ const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 type Key = (Arc<str>, i64);
 
 /// The way between what a row shows and what is stored.
-pub(crate) struct Version {
+pub(crate) struct VersionConverter {
     conversion: Box<dyn Conversion>,
     fields: SelectableFields,
     cache: Mutex<ServedObjects>,
@@ -41,23 +41,23 @@ struct ServedObjects {
 }
 
 impl ServedObjects {
-    fn keep(&mut self, key: Key, served: Arc<Object>) {
-        if served.cost() > VIEWS_BYTES_MAX || self.by_key.contains_key(&key) {
+    fn insert(&mut self, key: Key, served: Arc<Object>) {
+        if served.cost() > CACHE_BYTES_MAX || self.by_key.contains_key(&key) {
             return;
         }
         self.bytes += served.cost();
         self.by_key.insert(key.clone(), served);
         self.order.push_back(key);
-        while self.bytes > VIEWS_BYTES_MAX {
+        while self.bytes > CACHE_BYTES_MAX {
             let Some(oldest) = self.order.pop_front() else { break };
-            if let Some(gone) = self.by_key.remove(&oldest) {
-                self.bytes = self.bytes.saturating_sub(gone.cost());
+            if let Some(evicted) = self.by_key.remove(&oldest) {
+                self.bytes = self.bytes.saturating_sub(evicted.cost());
             }
         }
     }
 }
 
-impl Version {
+impl VersionConverter {
     /// A version that `conversion` leads to, in which `fields` select objects.
     pub(crate) fn new(conversion: Box<dyn Conversion>, fields: SelectableFields) -> Self {
         Self { conversion, fields, cache: Mutex::default() }
@@ -73,19 +73,19 @@ impl Version {
     /// # Errors
     /// When one does not parse or there is no way to the form.
     pub(crate) fn served_all(&self, objects: &[Arc<Object>]) -> Result<Vec<Arc<Object>>, Status> {
-        let known: Vec<Option<Arc<Object>>> = {
+        let cached: Vec<Option<Arc<Object>>> = {
             let cache = self.cache.lock();
             objects.iter().map(|object| cache.by_key.get(&key_of(object)).cloned()).collect()
         };
-        let is_missing = |(_, known): &(&Arc<Object>, &Option<Arc<Object>>)| known.is_none();
+        let is_missing = |(_, cached): &(&Arc<Object>, &Option<Arc<Object>>)| cached.is_none();
         let missing: Vec<&Arc<Object>> =
-            objects.iter().zip(&known).filter(is_missing).map(|(object, _)| object).collect();
-        let mut made = self.convert(&missing)?.into_iter();
-        Ok(known.into_iter().filter_map(|known| known.or_else(|| made.next())).collect())
+            objects.iter().zip(&cached).filter(is_missing).map(|(object, _)| object).collect();
+        let mut converted = self.convert(&missing)?.into_iter();
+        Ok(cached.into_iter().filter_map(|cached| cached.or_else(|| converted.next())).collect())
     }
 
     fn convert(&self, mut objects: &[&Arc<Object>]) -> Result<Vec<Arc<Object>>, Status> {
-        let mut made = Vec::with_capacity(objects.len());
+        let mut converted = Vec::with_capacity(objects.len());
         while !objects.is_empty() {
             let mut bytes = 0;
             let fits = |object: &&&Arc<Object>| {
@@ -96,17 +96,17 @@ impl Version {
             let (batch, rest) = objects.split_at(count);
             let stored: Result<_, _> =
                 batch.iter().map(|object| serde_json::from_slice(object.json())).collect();
-            let shown = self.conversion.all_to_served(stored.map_err(Status::internal)?)?;
-            for (object, shown) in batch.iter().zip(&shown) {
-                let (tail, change) = (object.tail().clone(), object.announced_as());
-                let (json, attributes) = (Stored::from_value(shown, 0), self.fields.attributes(shown));
+            let output = self.conversion.all_to_served(stored.map_err(Status::internal)?)?;
+            for (object, output) in batch.iter().zip(&output) {
+                let (tail, change) = (object.tail().clone(), object.frame_type());
+                let (json, attributes) = (Stored::from_value(output, 0), self.fields.attributes(output));
                 let served = Arc::new(Object::new(tail, change, &json, object.revision, attributes));
-                self.cache.lock().keep(key_of(object), served.clone());
-                made.push(served);
+                self.cache.lock().insert(key_of(object), served.clone());
+                converted.push(served);
             }
             objects = rest;
         }
-        Ok(made)
+        Ok(converted)
     }
 
     /// A stored object as the row shows it.
@@ -146,22 +146,22 @@ mod tests {
     #[test]
     fn an_object_is_converted_once_and_not_kept_for_ever() {
         let alias = convert::builtin("events.k8s.io", "v1", "events").unwrap();
-        let version = Version::new(Box::new(alias.conversion), SelectableFields::default());
+        let version = VersionConverter::new(Box::new(alias.conversion), SelectableFields::default());
         let first = event("a", 7, 8);
         let served = version.served(&first).unwrap();
-        let shown: Value = serde_json::from_slice(served.json()).unwrap();
-        assert_eq!(shown["apiVersion"], "events.k8s.io/v1");
+        let output: Value = serde_json::from_slice(served.json()).unwrap();
+        assert_eq!(output["apiVersion"], "events.k8s.io/v1");
         assert_eq!(
-            (&shown["note"], &shown["metadata"]["resourceVersion"]),
+            (&output["note"], &output["metadata"]["resourceVersion"]),
             (&json!("mmmmmmmm"), &json!("7"))
         );
         assert!(Arc::ptr_eq(&served, &version.served(&first).unwrap()));
         for revision in 8..24 {
-            version.served(&event("a", revision, VIEWS_BYTES_MAX / 8)).unwrap();
+            version.served(&event("a", revision, CACHE_BYTES_MAX / 8)).unwrap();
         }
         assert!(!Arc::ptr_eq(&served, &version.served(&first).unwrap()));
-        assert!(version.cache.lock().bytes <= VIEWS_BYTES_MAX);
-        version.served(&event("b", 1, VIEWS_BYTES_MAX)).unwrap();
+        assert!(version.cache.lock().bytes <= CACHE_BYTES_MAX);
+        version.served(&event("b", 1, CACHE_BYTES_MAX)).unwrap();
         assert!(version.cache.lock().by_key.len() < 16);
     }
 }

@@ -42,20 +42,20 @@ struct RequiredObject {
     /// Whose fields they are, in `managedFields`.
     manager: &'static str,
     /// Brings an object that is there up to date; `None` when it already is.
-    renew: fn(stored: &Value, wanted: &Value) -> Option<Value>,
+    reconcile: fn(stored: &Value, wanted: &Value) -> Option<Value>,
 }
 
 impl RequiredObject {
     /// An object that is left alone once it is there.
-    fn once(group: &'static str, plural: &'static str, value: Value) -> Self {
-        Self { group, plural, value, manager: MANAGER, renew: |_, _| None }
+    fn create_only(group: &'static str, plural: &'static str, value: Value) -> Self {
+        Self { group, plural, value, manager: MANAGER, reconcile: |_, _| None }
     }
 
-    fn at(&self) -> ResourcePath<'_> {
-        let at = ResourcePath::v1(self.group, self.plural);
+    fn path(&self) -> ResourcePath<'_> {
+        let path = ResourcePath::v1(self.group, self.plural);
         match meta::namespace(&self.value) {
-            "" => at,
-            namespace => at.within(namespace),
+            "" => path,
+            namespace => path.within(namespace),
         }
     }
 
@@ -70,7 +70,7 @@ impl RequiredObject {
 /// [`Error::Bootstrap`] with the first object that could not be written.
 pub(crate) async fn run(config: &Config, registry: &Registry, masters: &Masters) -> Result<(), Error> {
     // Objects in namespaces need their namespaces first.
-    try_join_all(objects::namespaces().into_iter().map(|wanted| ensure(registry, wanted))).await?;
+    try_join_all(objects::namespaces().into_iter().map(|desired| ensure(registry, desired))).await?;
     let rest = objects::priority_classes()
         .into_iter()
         .chain(objects::extension_authentication(config))
@@ -79,12 +79,12 @@ pub(crate) async fn run(config: &Config, registry: &Registry, masters: &Masters)
         .chain([api_service::service(config.service_cidr)])
         .chain(api_service::endpoints(masters))
         .chain([service_range::desired_objects(config.service_cidr)]);
-    let rest = try_join_all(rest.map(|wanted| ensure(registry, wanted)));
+    let rest = try_join_all(rest.map(|desired| ensure(registry, desired)));
     let (written, ()) = tokio::join!(rest, ensure_name_server(config, registry));
     written?;
     service_range::mark_ready(registry).await.map_err(|status| Error::Bootstrap {
         what: "the range of cluster IPs".to_owned(),
-        why: status.message,
+        message: status.message,
     })
 }
 
@@ -98,34 +98,34 @@ async fn ensure_name_server(config: &Config, registry: &Registry) {
     }
 }
 
-async fn ensure(registry: &Registry, wanted: RequiredObject) -> Result<(), Error> {
-    persist(registry, &wanted)
+async fn ensure(registry: &Registry, desired: RequiredObject) -> Result<(), Error> {
+    ensure_with_retry(registry, &desired)
         .await
-        .map_err(|status| Error::Bootstrap { what: wanted.describe(), why: status.message })
+        .map_err(|status| Error::Bootstrap { what: desired.describe(), message: status.message })
 }
 
-async fn persist(registry: &Registry, wanted: &RequiredObject) -> Result<(), Status> {
-    let mut tried = attempt(registry, wanted).await;
+async fn ensure_with_retry(registry: &Registry, desired: &RequiredObject) -> Result<(), Status> {
+    let mut result = create_or_update(registry, desired).await;
     for _ in 1..ATTEMPTS_MAX {
-        match tried {
+        match result {
             // Another master wrote it between our read and our write.
-            Err(status) if status.code == 409 => tried = attempt(registry, wanted).await,
+            Err(status) if status.code == 409 => result = create_or_update(registry, desired).await,
             other => return other,
         }
     }
-    tried
+    result
 }
 
-async fn attempt(registry: &Registry, wanted: &RequiredObject) -> Result<(), Status> {
-    let at = wanted.at();
-    let named = at.named(meta::name(&wanted.value));
+async fn create_or_update(registry: &Registry, desired: &RequiredObject) -> Result<(), Status> {
+    let path = desired.path();
+    let named = path.named(meta::name(&desired.value));
     match loopback::get(registry, named).await {
-        Ok(stored) => match (wanted.renew)(&stored, &wanted.value) {
-            Some(renewed) => loopback::update_as(registry, named, &renewed, wanted.manager).await.map(drop),
+        Ok(stored) => match (desired.reconcile)(&stored, &desired.value) {
+            Some(updated) => loopback::update_as(registry, named, &updated, desired.manager).await.map(drop),
             None => Ok(()),
         },
         Err(status) if status.code == 404 => {
-            loopback::create_as(registry, at, &wanted.value, wanted.manager).await.map(drop)
+            loopback::create_as(registry, path, &desired.value, desired.manager).await.map(drop)
         }
         Err(status) => Err(status),
     }

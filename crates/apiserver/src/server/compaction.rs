@@ -20,17 +20,17 @@ use tokio_util::sync::CancellationToken;
 const ROUNDS_KEY: &[u8] = b"/coracle/compact_rev_key";
 
 /// Compacts `kv` every `every` until `shutdown`.
-pub(crate) async fn run(kv: Arc<dyn Kv>, every: Duration, shutdown: CancellationToken) {
+pub(crate) async fn run(kv: Arc<dyn Kv>, interval: Duration, shutdown: CancellationToken) {
     let mut compactor = Compactor::default();
     loop {
         tokio::select! {
-            () = tokio::time::sleep(every) => {}
+            () = tokio::time::sleep(interval) => {}
             () = shutdown.cancelled() => return,
         }
         match compactor.round(&*kv).await {
             Ok(Some(revision)) => tracing::info!(revision, "compacted the store"),
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "the store was not compacted; trying again in {every:?}"),
+            Err(error) => tracing::warn!(%error, "the store was not compacted; trying again in {interval:?}"),
         }
     }
 }
@@ -49,7 +49,7 @@ impl Compactor {
     async fn round(&mut self, kv: &dyn Kv) -> Result<Option<i64>, Error> {
         let key = KeyRange::Key(Bytes::from_static(ROUNDS_KEY));
         let value = self.revision.to_string();
-        let mut answer = kv
+        let mut response = kv
             .txn(TxnRequest {
                 compare: vec![Compare {
                     range: key.clone(),
@@ -60,9 +60,9 @@ impl Compactor {
                 failure: vec![Op::Range(RangeRequest::new(key))],
             })
             .await?;
-        let compact = std::mem::replace(&mut self.revision, answer.revision);
-        if !answer.succeeded {
-            if let Some(OpResponse::Range(found)) = answer.responses.pop() {
+        let compact = std::mem::replace(&mut self.revision, response.revision);
+        if !response.succeeded {
+            if let Some(OpResponse::Range(found)) = response.responses.pop() {
                 self.rounds = found.kvs.first().map_or(0, |kv| kv.version);
             }
             return Ok(None);

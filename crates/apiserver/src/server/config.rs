@@ -38,7 +38,7 @@ pub trait Extension: Send + Sync {
     ///
     /// # Errors
     /// What the client is told.
-    fn answer(
+    fn handle(
         &self,
         method: Method,
         user: UserInfo,
@@ -53,10 +53,10 @@ pub trait Mount: Send + Sync {
     fn serves(&self, path: &str) -> bool;
 
     /// Answers a request. The component decides what its user must be allowed.
-    fn answer<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>>;
+    fn handle<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>>;
 
     /// The answer to credentials that prove nothing.
-    fn refuse(&self) -> Response<Body>;
+    fn unauthorized(&self) -> Response<Body>;
 }
 
 /// A component of the program around this server that answers browsers: the web console. It gets their requests
@@ -66,7 +66,7 @@ pub trait Frontend: Send + Sync {
     fn serves(&self, parts: &Parts) -> bool;
 
     /// Answers it. There is no deadline.
-    fn answer(&self, backend: Backend, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
+    fn handle(&self, backend: Backend, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 }
 
 /// Settings of one API server.

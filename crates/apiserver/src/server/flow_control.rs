@@ -29,7 +29,7 @@ use queue::{PriorityLevelQueue, QueueFull};
 /// What a client that was refused for load is told to wait, in seconds.
 const RETRY_AFTER_S: u32 = 1;
 /// Pause before watches that ended are opened again.
-const REOPEN_PAUSE: Duration = Duration::from_millis(100);
+const REWATCH_DELAY: Duration = Duration::from_millis(100);
 /// The kinds that are followed.
 const KINDS: [&str; 2] = ["flowschemas", "prioritylevelconfigurations"];
 
@@ -47,7 +47,7 @@ pub(crate) struct FlowControl {
 struct Table {
     classifier: Classifier,
     /// The limited levels.
-    lanes: HashMap<String, Arc<PriorityLevelQueue>>,
+    queues: HashMap<String, Arc<PriorityLevelQueue>>,
 }
 
 impl FlowControl {
@@ -60,27 +60,27 @@ impl FlowControl {
     ///
     /// # Errors
     /// 429 when the queue is full or the wait too long.
-    pub(crate) async fn acquire_seat(&self, what: &Attributes<'_>) -> Result<Option<Seat>, Status> {
-        let (lane, flow) = {
+    pub(crate) async fn acquire_seat(&self, attributes: &Attributes<'_>) -> Result<Option<Seat>, Status> {
+        let (level_queue, flow) = {
             let table = self.table.load();
-            let Some(flow) = table.classifier.classify(what) else { return Ok(None) };
-            let Some(lane) = table.lanes.get(flow.level) else { return Ok(None) };
-            (lane.clone(), flow.hash)
+            let Some(flow) = table.classifier.classify(attributes) else { return Ok(None) };
+            let Some(level_queue) = table.queues.get(flow.level) else { return Ok(None) };
+            (level_queue.clone(), flow.hash)
         };
-        let seat = match lane.enter(flow) {
+        let seat = match level_queue.request_seat(flow) {
             Ok(queue::Entry::Seat(seat)) => Some(seat),
-            Ok(queue::Entry::Wait(turn)) => {
-                tokio::time::timeout(self.wait_max, turn).await.ok().and_then(Result::ok)
+            Ok(queue::Entry::Wait(waiter)) => {
+                tokio::time::timeout(self.wait_max, waiter).await.ok().and_then(Result::ok)
             }
             Err(QueueFull) => None,
         };
-        let refused =
+        let rejected =
             || Status::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_S);
-        seat.map(Some).ok_or_else(refused)
+        seat.map(Some).ok_or_else(rejected)
     }
 
     /// Follows the objects until `shutdown`.
-    pub(crate) fn follow(&self, registry: &Registry, shutdown: &CancellationToken) {
+    pub(crate) fn start(&self, registry: &Registry, shutdown: &CancellationToken) {
         let (flow, registry, shutdown) = (self.clone(), registry.clone(), shutdown.clone());
         tokio::spawn(async move {
             tokio::select! {
@@ -94,16 +94,16 @@ impl FlowControl {
         loop {
             let watches = KINDS.map(|plural| loopback::watch(registry, ResourcePath::v1(GROUP, plural)));
             match futures::future::try_join_all(watches).await {
-                Ok(frames) => self.read(frames).await,
+                Ok(frames) => self.consume(frames).await,
                 Err(status) => tracing::warn!(%status, "watching flow schemas failed"),
             }
-            tokio::time::sleep(REOPEN_PAUSE).await;
+            tokio::time::sleep(REWATCH_DELAY).await;
         }
     }
 
     /// Applies changes until a watch ends.
-    async fn read(&self, frames: Vec<Frames>) {
-        let mut known = [HashMap::new(), HashMap::new()];
+    async fn consume(&self, frames: Vec<Frames>) {
+        let mut objects = [HashMap::new(), HashMap::new()];
         let ended = |frames: Frames, kind: usize| {
             frames.map(move |frame| (kind, Some(frame))).chain(futures::stream::iter([(kind, None)]))
         };
@@ -114,26 +114,26 @@ impl FlowControl {
             // What is there already is taken in at once.
             while let Some((kind, frame)) = next {
                 let Some(frame) = frame else { return };
-                if !take(&mut known[kind], &frame) {
+                if !apply_events(&mut objects[kind], &frame) {
                     return;
                 }
                 next = events.next().now_or_never().flatten();
             }
-            self.set(known[0].values(), known[1].values());
+            self.rebuild(objects[0].values(), objects[1].values());
         }
     }
 
-    fn set<'a>(&self, schemas: impl Iterator<Item = &'a Value>, levels: impl Iterator<Item = &'a Value>) {
+    fn rebuild<'a>(&self, schemas: impl Iterator<Item = &'a Value>, levels: impl Iterator<Item = &'a Value>) {
         let classifier = Classifier::new(schemas, levels, self.seats);
         let before = self.table.load();
-        let lanes = classifier.levels().iter().filter_map(|(name, level)| {
+        let queues = classifier.levels().iter().filter_map(|(name, level)| {
             let Level::Limited { seats, queuing } = *level else { return None };
-            let lane = before.lanes.get(name).cloned().unwrap_or_default();
-            lane.set(seats, queuing);
-            Some((name.clone(), lane))
+            let level_queue = before.queues.get(name).cloned().unwrap_or_default();
+            level_queue.set_limits(seats, queuing);
+            Some((name.clone(), level_queue))
         });
-        let lanes = lanes.collect();
-        self.table.store(Arc::new(Table { classifier, lanes }));
+        let queues = queues.collect();
+        self.table.store(Arc::new(Table { classifier, queues }));
     }
 }
 
@@ -145,13 +145,13 @@ struct Event {
 }
 
 /// Applies the events of a frame; false when one of them is the watch's last.
-fn take(known: &mut HashMap<String, Value>, frame: &[u8]) -> bool {
+fn apply_events(objects: &mut HashMap<String, Value>, frame: &[u8]) -> bool {
     for event in serde_json::Deserializer::from_slice(frame).into_iter::<Event>() {
         let Ok(event) = event else { return false };
         let name = coracle_api::meta::name(&event.object).to_owned();
         match event.kind.as_str() {
-            "ADDED" | "MODIFIED" => drop(known.insert(name, event.object)),
-            "DELETED" => drop(known.remove(&name)),
+            "ADDED" | "MODIFIED" => drop(objects.insert(name, event.object)),
+            "DELETED" => drop(objects.remove(&name)),
             "BOOKMARK" => {}
             _ => return false,
         }

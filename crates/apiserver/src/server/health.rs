@@ -75,7 +75,7 @@ enum Check {
     Log,
     Store,
     /// Only where there are key management services.
-    Keys,
+    Kms,
     Caches,
     Roles,
     Shutdown,
@@ -88,7 +88,7 @@ impl Check {
             Self::Ping => "ping",
             Self::Log => "log",
             Self::Store => "etcd",
-            Self::Keys => "kms-providers",
+            Self::Kms => "kms-providers",
             Self::Caches => "informer-sync",
             Self::Roles => "poststarthook/rbac/bootstrap-roles",
             Self::Shutdown => "shutdown",
@@ -96,13 +96,13 @@ impl Check {
     }
 }
 
-const HEALTHZ: &[Check] = &[Check::Ping, Check::Log, Check::Store, Check::Keys, Check::Caches, Check::Roles];
+const HEALTHZ: &[Check] = &[Check::Ping, Check::Log, Check::Store, Check::Kms, Check::Caches, Check::Roles];
 const LIVEZ: &[Check] = &[Check::Ping, Check::Log];
 /// What can be asked for below `/livez` by name, and does not count for it: a master whose store is away is
 /// not helped by a restart.
-const LIVEZ_BY_NAME: &[Check] = &[Check::Ping, Check::Log, Check::Store, Check::Keys, Check::Roles];
+const LIVEZ_BY_NAME: &[Check] = &[Check::Ping, Check::Log, Check::Store, Check::Kms, Check::Roles];
 const READYZ: &[Check] =
-    &[Check::Ping, Check::Log, Check::Store, Check::Keys, Check::Caches, Check::Roles, Check::Shutdown];
+    &[Check::Ping, Check::Log, Check::Store, Check::Kms, Check::Caches, Check::Roles, Check::Shutdown];
 
 /// Whether a path belongs here.
 pub(crate) fn is_health_path(path: &str) -> bool {
@@ -114,7 +114,7 @@ pub(crate) fn is_health_path(path: &str) -> bool {
 pub(crate) fn paths(encryption: &Encryption) -> Vec<String> {
     let mut paths = Vec::new();
     for (endpoint, checks) in [("/healthz", HEALTHZ), ("/livez", LIVEZ_BY_NAME), ("/readyz", READYZ)] {
-        let checks = checks.iter().filter(|check| **check != Check::Keys || encryption.is_served());
+        let checks = checks.iter().filter(|check| **check != Check::Kms || encryption.has_kms());
         paths.extend(checks.map(|check| format!("{endpoint}/{}", check.name())));
         paths.push(endpoint.to_owned());
     }
@@ -129,7 +129,7 @@ pub(crate) struct Sources<'a> {
 }
 
 /// Answers a path that [`is_health_path`] knows.
-pub(crate) async fn answer(path: &str, query: &Query, sources: &Sources<'_>) -> Response<Body> {
+pub(crate) async fn handle(path: &str, query: &Query, sources: &Sources<'_>) -> Response<Body> {
     let path = path.trim_matches('/');
     let (endpoint, only) = path.split_once('/').map_or((path, None), |(e, c)| (e, Some(c)));
     let checks = match endpoint {
@@ -139,7 +139,7 @@ pub(crate) async fn answer(path: &str, query: &Query, sources: &Sources<'_>) -> 
         "readyz" => READYZ,
         _ => return respond::page_not_found(),
     };
-    let mut checks = checks.iter().filter(|c| **c != Check::Keys || sources.encryption.is_served());
+    let mut checks = checks.iter().filter(|c| **c != Check::Kms || sources.encryption.has_kms());
     if let Some(only) = only {
         // Readiness has two names for the store.
         let only = if path == "readyz/etcd-readiness" { "etcd" } else { only };
@@ -188,7 +188,7 @@ async fn passes(check: Check, sources: &Sources<'_>) -> bool {
         Check::Store => {
             tokio::time::timeout(STORE_TIMEOUT, sources.kv.status()).await.is_ok_and(|status| status.is_ok())
         }
-        Check::Keys => sources.encryption.health_error().is_none(),
+        Check::Kms => sources.encryption.health_error().is_none(),
         Check::Caches => state.registry.load(Ordering::Acquire),
         Check::Roles => state.bootstrap.load(Ordering::Acquire) && *state.ready.borrow(),
         Check::Shutdown => !state.stopping.is_cancelled(),
@@ -207,7 +207,7 @@ mod tests {
         let (readiness, encryption) = (Readiness::new(), Encryption::default());
         let sources = Sources { readiness: &readiness, encryption: &encryption, kv: &*kv };
         for path in paths(&encryption) {
-            let answer = answer(&path, &Query::parse(""), &sources).await;
+            let answer = handle(&path, &Query::parse(""), &sources).await;
             assert_ne!(answer.status().as_u16(), 404, "{path}");
         }
         let rows = [
@@ -225,7 +225,7 @@ mod tests {
             ),
         ];
         for (path, query, code, want) in rows {
-            let answer = answer(path, &Query::parse(query), &sources).await;
+            let answer = handle(path, &Query::parse(query), &sources).await;
             assert_eq!(answer.status().as_u16(), code, "{path}");
             let body = answer.into_body().collect().await.unwrap().to_bytes();
             assert_eq!(body.as_ref(), want.as_bytes(), "{path}?{query}");

@@ -54,7 +54,7 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// How long an HTTP/1 connection may wait for its next request. Clients in Go and Rust keep idle ones for
 /// 90 seconds: if we closed one first, a request could be on its way, and be lost.
-const IDLE_MAX: Duration = Duration::from_secs(100);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(100);
 /// How often an idle HTTP/2 connection is asked whether its client still lives.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the answer to that may take before the connection is closed.
@@ -89,18 +89,20 @@ pub(crate) async fn serve(
         router,
         handshake_timeout: limits.handshake_timeout,
         shutdown: shutdown.clone(),
-        cut: CancellationToken::new(),
+        force_close: CancellationToken::new(),
     });
     let clients = Clients::default();
     let accepting = async {
         while let Ok(permit) = connections.clone().acquire_owned().await {
             match listener.accept().await {
-                Ok((stream, address)) => match clients.enter(address.ip(), limits.connections_per_client) {
-                    Some(place) => {
-                        tasks.spawn(connection(shared.clone(), stream, address, (permit, place)));
+                Ok((stream, address)) => {
+                    match clients.try_acquire(address.ip(), limits.connections_per_client) {
+                        Some(slot) => {
+                            tasks.spawn(connection(shared.clone(), stream, address, (permit, slot)));
+                        }
+                        None => tracing::debug!(%address, "a client has too many connections"),
                     }
-                    None => tracing::debug!(%address, "a client has too many connections"),
-                },
+                }
                 Err(error) => accept_failed(&error).await,
             }
         }
@@ -113,7 +115,7 @@ pub(crate) async fn serve(
     tasks.close();
     if tokio::time::timeout(limits.drain, tasks.wait()).await.is_err() {
         tracing::debug!(open = tasks.len(), "cutting connections that are still open");
-        shared.cut.cancel();
+        shared.force_close.cancel();
         tasks.wait().await;
     }
 }
@@ -131,29 +133,29 @@ enum Client {
 }
 
 /// One connection among those of its client, until it is dropped.
-struct OneOfClient(Clients, Client);
+struct ConnectionSlot(Clients, Client);
 
 impl Clients {
     /// A place for one more connection, unless there are `max`.
-    fn enter(&self, address: IpAddr, max: u32) -> Option<OneOfClient> {
+    fn try_acquire(&self, address: IpAddr, max: u32) -> Option<ConnectionSlot> {
         let client = match address {
             IpAddr::V4(_) => address,
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & !u128::from(u64::MAX)).into(),
         };
-        self.enter_as(Client::Address(client), max)
+        self.try_acquire_for(Client::Address(client), max)
     }
 
-    fn enter_as(&self, client: Client, max: u32) -> Option<OneOfClient> {
+    fn try_acquire_for(&self, client: Client, max: u32) -> Option<ConnectionSlot> {
         let mut open = self.0.lock();
         let own = open.entry(client.clone()).or_default();
         (*own < max).then(|| {
             *own += 1;
-            OneOfClient(self.clone(), client)
+            ConnectionSlot(self.clone(), client)
         })
     }
 }
 
-impl Drop for OneOfClient {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         if let Entry::Occupied(mut own) = self.0.0.lock().entry(self.1.clone()) {
             *own.get_mut() -= 1;
@@ -177,12 +179,12 @@ struct Shared {
     /// Finish what is under way and take no more requests.
     shutdown: CancellationToken,
     /// Close at once.
-    cut: CancellationToken,
+    force_close: CancellationToken,
 }
 
 fn http(limits: &Limits, ping_interval: Option<Duration>) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX).max_buf_size(HEAD_BYTES_MAX);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -209,25 +211,30 @@ async fn connection(
     shared: Arc<Shared>,
     stream: TcpStream,
     address: SocketAddr,
-    places: (OwnedSemaphorePermit, OneOfClient),
+    permits: (OwnedSemaphorePermit, ConnectionSlot),
 ) {
-    let (_permit, place) = places;
+    let (_permit, slot) = permits;
     if let Err(error) = stream.set_nodelay(true) {
         tracing::trace!(%address, %error, "TCP_NODELAY was refused");
     }
     let Some(accepted) =
-        within(&shared, shared.handshake_timeout, address, handshake(&shared, stream, address)).await
+        finish_handshake(&shared, shared.handshake_timeout, address, handshake(&shared, stream, address))
+            .await
     else {
         return;
     };
     if accepted.protocol == Protocol::Uplink {
         // Boxed, or every connection would have the room for it.
-        return Box::pin(serve_uplink(shared, accepted, place)).await;
+        return Box::pin(serve_uplink(shared, accepted, slot)).await;
     }
     serve_http(&shared, &shared.http, accepted).await;
 }
 
-async fn serve_uplink(shared: Arc<Shared>, Accepted { stream, peer, .. }: Accepted, mut place: OneOfClient) {
+async fn serve_uplink(
+    shared: Arc<Shared>,
+    Accepted { stream, peer, .. }: Accepted,
+    mut slot: ConnectionSlot,
+) {
     let caller = match peer.certificate.as_deref() {
         _ if shared.router.is_revoked(&peer).await => {
             Caller::Refused("this Node was deleted; join again with a new token".to_owned())
@@ -237,15 +244,19 @@ async fn serve_uplink(shared: Arc<Shared>, Accepted { stream, peer, .. }: Accept
         _ => Caller::Refused("only nodes have uplinks".to_owned()),
     };
     if let Caller::Node(node) = &caller {
-        let Some(own) = place.0.enter_as(Client::Node(node.clone()), UPLINKS_PER_NODE_MAX) else { return };
-        drop(std::mem::replace(&mut place, own));
+        let Some(own) = slot.0.try_acquire_for(Client::Node(node.clone()), UPLINKS_PER_NODE_MAX) else {
+            return;
+        };
+        drop(std::mem::replace(&mut slot, own));
     }
     let (for_api, address) = (Arc::clone(&shared), peer.address);
     let api = move |stream| {
         let shared = Arc::clone(&for_api);
         for_api.tasks.spawn(async move {
             let handshake = accept_tls(&shared, stream, address);
-            if let Some(accepted) = within(&shared, UPLINK_HANDSHAKE_TIMEOUT, address, handshake).await {
+            if let Some(accepted) =
+                finish_handshake(&shared, UPLINK_HANDSHAKE_TIMEOUT, address, handshake).await
+            {
                 serve_http(&shared, &shared.http_in_uplinks, accepted).await;
             }
         });
@@ -272,10 +283,10 @@ async fn serve_http(
 ) {
     let address = peer.address;
     let router = shared.router.clone();
-    let asked = Arc::new(AtomicBool::new(false));
-    let has_asked = asked.clone();
+    let got_request = Arc::new(AtomicBool::new(false));
+    let has_request = got_request.clone();
     let service = service_fn(move |request: Request<Incoming>| {
-        asked.store(true, Ordering::Relaxed);
+        got_request.store(true, Ordering::Relaxed);
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(peer.clone());
         let mut router = router.clone();
@@ -287,7 +298,7 @@ async fn serve_http(
     tokio::pin!(serving);
     let first_is_late = async {
         tokio::time::sleep(shared.handshake_timeout).await;
-        if is_http2 || has_asked.load(Ordering::Relaxed) {
+        if is_http2 || has_request.load(Ordering::Relaxed) {
             std::future::pending().await
         }
     };
@@ -298,7 +309,7 @@ async fn serve_http(
             serving.as_mut().graceful_shutdown();
             tokio::select! {
                 outcome = serving => outcome,
-                () = shared.cut.cancelled() => return,
+                () = shared.force_close.cancelled() => return,
             }
         }
     };
@@ -321,13 +332,13 @@ enum Protocol {
     Uplink,
 }
 
-async fn within(
+async fn finish_handshake(
     shared: &Shared,
-    limit: Duration,
+    timeout: Duration,
     address: SocketAddr,
     handshake: impl Future<Output = io::Result<Accepted>>,
 ) -> Option<Accepted> {
-    let done = shared.shutdown.run_until_cancelled(tokio::time::timeout(limit, handshake)).await?;
+    let done = shared.shutdown.run_until_cancelled(tokio::time::timeout(timeout, handshake)).await?;
     let done = done.unwrap_or_else(|elapsed| Err(elapsed.into()));
     done.inspect_err(|error| tracing::debug!(%address, %error, "TLS handshake failed")).ok()
 }
@@ -363,11 +374,11 @@ async fn accept_tls(shared: &Shared, stream: BoxIo, address: SocketAddr) -> io::
 }
 
 fn peer(address: SocketAddr, tls: Option<&rustls::ServerConnection>) -> Peer {
-    let shown = tls.and_then(|tls| tls.peer_certificates()?.first());
+    let leaf = tls.and_then(|tls| tls.peer_certificates()?.first());
     Peer {
         address,
-        certificate: shown.and_then(certificate_user).map(Arc::new),
-        not_after_s: shown.and_then(not_after).unwrap_or(0),
+        certificate: leaf.and_then(certificate_user).map(Arc::new),
+        not_after_s: leaf.and_then(not_after).unwrap_or(0),
         is_plain: tls.is_none(),
     }
 }
@@ -379,7 +390,7 @@ mod tests {
     #[test]
     fn a_client_has_so_many_connections_and_no_more() {
         let clients = Clients::default();
-        let enter = |address: &str| clients.enter(address.parse().unwrap(), 2);
+        let enter = |address: &str| clients.try_acquire(address.parse().unwrap(), 2);
         let (first, _second) = (enter("192.0.2.1").unwrap(), enter("192.0.2.1").unwrap());
         assert!(enter("192.0.2.1").is_none() && enter("192.0.2.2").is_some());
         drop(first);

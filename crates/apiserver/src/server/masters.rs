@@ -26,7 +26,7 @@ const LEASE_TTL_S: i64 = 15;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How long a master that stops tries to take its record away: the store may have no
 /// majority any more.
-const FAREWELL: Duration = Duration::from_millis(500);
+const REVOKE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The masters: address in the fabric, and where that leads on the hosts.
 pub(crate) type Masters = BTreeMap<Ipv4Addr, SocketAddr>;
@@ -67,7 +67,7 @@ impl Master {
     }
 
     /// Keeps the record and the cluster's own objects until `shutdown`, then takes the record away.
-    pub(crate) async fn keep(
+    pub(crate) async fn run(
         self,
         config: &Config,
         kv: &dyn Kv,
@@ -75,8 +75,8 @@ impl Master {
         shutdown: &CancellationToken,
     ) {
         let mut lease = 0;
-        let mut keeper = Reconciler::new(config);
-        let keeping = async {
+        let mut reconciler = Reconciler::new(config);
+        let running = async {
             loop {
                 let renewed = self.renew(kv, lease).await;
                 // A full store is full at every master.
@@ -85,21 +85,23 @@ impl Master {
                     Ok(id) => lease = id,
                     Err(error) => tracing::warn!(%error, "the record of this master was not renewed"),
                 }
-                if let Err(status) = self.reconcile(config, kv, registry, &mut keeper).await {
+                if let Err(status) = self.reconcile(config, kv, registry, &mut reconciler).await {
                     tracing::warn!(why = status.message, "the cluster's own objects are not up to date");
                 }
                 tokio::select! {
                     () = changed(kv) => {}
-                    () = keeper.drifted() => {}
+                    () = reconciler.drifted() => {}
                     () = tokio::time::sleep(INTERVAL) => {}
                 }
             }
         };
         tokio::select! {
-            () = keeping => {}
+            () = running => {}
             () = shutdown.cancelled() => {}
         }
-        if lease != 0 && !matches!(tokio::time::timeout(FAREWELL, kv.lease_revoke(lease)).await, Ok(Ok(()))) {
+        if lease != 0
+            && !matches!(tokio::time::timeout(REVOKE_TIMEOUT, kv.lease_revoke(lease)).await, Ok(Ok(())))
+        {
             tracing::debug!("the record of this master is left to its lease");
         }
     }
@@ -109,7 +111,7 @@ impl Master {
         if lease != 0 {
             match kv.lease_keep_alive(lease).await {
                 Err(Error::LeaseNotFound) => {}
-                kept => return kept.map(|lease| lease.id),
+                result => return result.map(|lease| lease.id),
             }
         }
         let lease = kv.lease_grant(0, LEASE_TTL_S).await?.id;
@@ -124,12 +126,12 @@ impl Master {
         config: &Config,
         kv: &dyn Kv,
         registry: &Registry,
-        keeper: &mut Reconciler,
+        reconciler: &mut Reconciler,
     ) -> Result<(), Status> {
         let masters = self.all(kv).await.map_err(Status::internal)?;
         let others: Vec<SocketAddr> = masters.values().copied().filter(|host| *host != self.host).collect();
         config.kubelets.hub.set_peers(&others);
-        keeper.reconcile(registry, &masters).await
+        reconciler.reconcile(registry, &masters).await
     }
 }
 

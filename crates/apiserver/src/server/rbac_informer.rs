@@ -17,7 +17,7 @@ use crate::loopback::{self, ResourcePath};
 use crate::registry::{Frames, Registry};
 
 /// Pause before a watch that ended is opened again.
-const REOPEN_PAUSE: Duration = Duration::from_millis(100);
+const REWATCH_DELAY: Duration = Duration::from_millis(100);
 /// Marks the bookmark after everything that was there when the watch began (KEP-3157).
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
@@ -36,7 +36,7 @@ struct RbacResource {
 }
 
 /// The running watches.
-pub(crate) struct Feed {
+pub(crate) struct RbacInformer {
     synced: watch::Receiver<usize>,
 }
 
@@ -50,7 +50,7 @@ struct WatchEvent {
 /// Namespace (empty for cluster-wide kinds) and name.
 type Key = (String, String);
 
-impl Feed {
+impl RbacInformer {
     pub(crate) fn start(
         index: &Arc<RwLock<Index>>,
         registry: &Registry,
@@ -58,19 +58,19 @@ impl Feed {
     ) -> Self {
         let (sender, synced) = watch::channel(0);
         for kind in KINDS {
-            let follower = Follower {
+            let reflector = Reflector {
                 kind,
                 index: index.clone(),
                 registry: registry.clone(),
                 synced: sender.clone(),
                 known: HashSet::new(),
-                complete: false,
+                has_synced: false,
             };
             let shutdown = shutdown.clone();
             tokio::spawn(async move {
                 tokio::select! {
                     () = shutdown.cancelled() => {}
-                    () = follower.run() => {}
+                    () = reflector.run() => {}
                 }
             });
         }
@@ -84,7 +84,7 @@ impl Feed {
     }
 }
 
-struct Follower {
+struct Reflector {
     kind: RbacResource,
     index: Arc<RwLock<Index>>,
     registry: Registry,
@@ -92,21 +92,21 @@ struct Follower {
     /// What the index has of this kind.
     known: HashSet<Key>,
     /// Whether the first watch has told everything.
-    complete: bool,
+    has_synced: bool,
 }
 
-impl Follower {
+impl Reflector {
     async fn run(mut self) {
         loop {
             match loopback::watch(&self.registry, ResourcePath::v1(GROUP, self.kind.plural)).await {
-                Ok(frames) => self.read(frames).await,
+                Ok(frames) => self.consume(frames).await,
                 Err(status) => tracing::warn!(kind = self.kind.plural, %status, "watching roles failed"),
             }
-            tokio::time::sleep(REOPEN_PAUSE).await;
+            tokio::time::sleep(REWATCH_DELAY).await;
         }
     }
 
-    async fn read(&mut self, mut frames: Frames) {
+    async fn consume(&mut self, mut frames: Frames) {
         // Until the bookmark, what this watch has told; then what is missing was deleted
         // while nobody watched.
         let mut initial = Some(HashSet::new());
@@ -114,7 +114,7 @@ impl Follower {
             // A frame holds one event or several.
             for event in serde_json::Deserializer::from_slice(&frame).into_iter::<WatchEvent>() {
                 match event {
-                    Ok(event) if self.take(&event, &mut initial) => {}
+                    Ok(event) if self.apply_event(&event, &mut initial) => {}
                     Ok(_) => return,
                     Err(error) => {
                         tracing::warn!(kind = self.kind.plural, %error, "a watch event could not be read");
@@ -126,7 +126,7 @@ impl Follower {
     }
 
     /// Follows one event; false when it is the watch's last.
-    fn take(&mut self, event: &WatchEvent, initial: &mut Option<HashSet<Key>>) -> bool {
+    fn apply_event(&mut self, event: &WatchEvent, initial: &mut Option<HashSet<Key>>) -> bool {
         let key: Key = (meta::namespace(&event.object).to_owned(), meta::name(&event.object).to_owned());
         match event.kind.as_str() {
             "ADDED" | "MODIFIED" => {
@@ -152,14 +152,14 @@ impl Follower {
         true
     }
 
-    fn finish_initial(&mut self, told: &HashSet<Key>) {
-        let stale: Vec<Key> = self.known.difference(told).cloned().collect();
+    fn finish_initial(&mut self, listed: &HashSet<Key>) {
+        let stale: Vec<Key> = self.known.difference(listed).cloned().collect();
         for key in stale {
             self.remove(&key);
             self.known.remove(&key);
         }
-        if !self.complete {
-            self.complete = true;
+        if !self.has_synced {
+            self.has_synced = true;
             self.synced.send_modify(|complete| *complete += 1);
         }
     }

@@ -18,7 +18,7 @@ impl Extension for NamespaceReset {
         crate::RESET_PATH
     }
 
-    fn answer(
+    fn handle(
         &self,
         method: Method,
         _: UserInfo,

@@ -40,8 +40,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tower::Service;
 
 use crate::aggregator::Aggregation;
-use crate::audit::{self, Audit, PendingCompletion, Record, Stage};
-use crate::authentication::{Authenticator, SettingsError, Tokens};
+use crate::audit::{self, Audit, AuditContext, PendingCompletion, Stage};
+use crate::authentication::{Authenticator, ServiceAccountTokens, SettingsError};
 use crate::authorization::{Authorizer, attributes};
 use crate::endpoints::discovery::Discovery;
 use crate::endpoints::openapi::OpenApi;
@@ -62,7 +62,7 @@ const AUDIT_ID_BYTES_MAX: usize = 64;
 const DECISION: &str = "authorization.k8s.io/decision";
 const REASON: &str = "authorization.k8s.io/reason";
 /// The part of its time that a request may spend waiting for a place (kube-apiserver's figure).
-const WAIT_PART: u32 = 4;
+const QUEUE_WAIT_DIVISOR: u32 = 4;
 
 pub use frontend::{AuthenticationMethod, Backend};
 pub use mount::Access;
@@ -71,14 +71,14 @@ pub use mount::Access;
 ///
 /// A request with a [`UserInfo`] extension is that user's; see [`crate::Handle::router`].
 #[derive(Clone)]
-pub struct Router(Arc<HandlerChain>, Door);
+pub struct Router(Arc<HandlerChain>, Routes);
 
 /// Which requests are let in.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Door {
+enum Routes {
     All,
     /// Those for the component that is mounted.
-    Mount,
+    MountsOnly,
 }
 
 /// What all requests share.
@@ -112,15 +112,15 @@ impl Router {
     ) -> Result<Self, SettingsError> {
         let authorizer = registry.authorizer().clone();
         let (signer, verifier) = (config.token_signer.clone(), config.token_verifier.clone());
-        let tokens = Tokens::new(signer, verifier, registry.clone());
+        let tokens = ServiceAccountTokens::new(signer, verifier, registry.clone());
         let authenticator = Arc::new(Authenticator::new(&config.authentication, tokens, &registry)?);
         let virtual_resources = VirtualResources::new(registry.clone(), authenticator.clone());
         let chain = HandlerChain {
             started: Timestamp::now(),
-            metrics: Metrics::new(registry.decisions()),
+            metrics: Metrics::new(registry.decision_metrics()),
             flow: FlowControl::new(
                 config.limits.requests_in_flight,
-                config.limits.request_timeout / WAIT_PART,
+                config.limits.request_timeout / QUEUE_WAIT_DIVISOR,
             ),
             stopping: readiness.stopping(),
             config,
@@ -135,7 +135,7 @@ impl Router {
             virtual_resources,
             audit,
         };
-        Ok(Self(Arc::new(chain), Door::All))
+        Ok(Self(Arc::new(chain), Routes::All))
     }
 
     /// Whether the certificate of a connection is bound to a Node that is known to be deleted.
@@ -146,12 +146,12 @@ impl Router {
 
     /// The same server, answering nothing but what is mounted.
     pub(crate) fn mount_only(&self) -> Self {
-        Self(self.0.clone(), Door::Mount)
+        Self(self.0.clone(), Routes::MountsOnly)
     }
 
     /// Whether browsers are answered here.
     pub(crate) fn serves_browsers(&self) -> bool {
-        self.1 == Door::All && self.0.config.frontend.is_some()
+        self.1 == Routes::All && self.0.config.frontend.is_some()
     }
 
     pub(crate) fn authorizer(&self) -> &Authorizer {
@@ -178,15 +178,15 @@ impl Service<Request<Body>> for Router {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let chain = self.0.clone();
-        if self.1 == Door::Mount && chain.mount(request.uri().path()).is_none() {
+        if self.1 == Routes::MountsOnly && chain.mount(request.uri().path()).is_none() {
             return Box::pin(std::future::ready(Ok(respond::page_not_found())));
         }
-        Box::pin(crate::clock::scope(chain.config.clock.clone(), chain.answer(request)).map(Ok))
+        Box::pin(crate::clock::scope(chain.config.clock.clone(), chain.handle(request)).map(Ok))
     }
 }
 
 /// Whether a request streams, and so has no deadline.
-fn is_stream(info: &RequestInfo) -> bool {
+fn is_long_running(info: &RequestInfo) -> bool {
     info.is_resource
         && (info.verb == Verb::Watch
             || matches!(
@@ -196,7 +196,7 @@ fn is_stream(info: &RequestInfo) -> bool {
 }
 
 impl HandlerChain {
-    async fn answer(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
+    async fn handle(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
         let started = Instant::now();
         let (mut parts, body) = request.into_parts();
         let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
@@ -205,14 +205,14 @@ impl HandlerChain {
         }
         let audit_id = audit_id(&parts);
         if let Some(audit) = &self.audit {
-            parts.extensions.insert(audit.record(audit_id.to_str().unwrap_or_default()));
+            parts.extensions.insert(audit.new_context(audit_id.to_str().unwrap_or_default()));
         }
-        let steps = AssertUnwindSafe(self.steps(&parts, &info, body)).catch_unwind();
-        let outcome = match Record::of(&parts) {
-            Some(record) => record.clone().watching(steps).await,
-            None => steps.await,
+        let filtered = AssertUnwindSafe(self.run_filters(&parts, &info, body)).catch_unwind();
+        let outcome = match AuditContext::from_parts(&parts) {
+            Some(context) => context.clone().scope(filtered).await,
+            None => filtered.await,
         };
-        let mut stage = if is_stream(&info) { Stage::ResponseStarted } else { Stage::ResponseComplete };
+        let mut stage = if is_long_running(&info) { Stage::ResponseStarted } else { Stage::ResponseComplete };
         let mut response = match outcome {
             Ok(Ok(response)) => response,
             Ok(Err(status)) => respond::status(&status, negotiate::error_format(&parts.headers)),
@@ -223,26 +223,26 @@ impl HandlerChain {
                 respond::status(&status, negotiate::error_format(&parts.headers))
             }
         };
-        self.warn(&info, &mut response);
+        self.warn_deprecated(&info, &mut response);
         let headers = response.headers_mut();
         headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
-        let took = started.elapsed();
+        let elapsed = started.elapsed();
         tracing::debug!(
             method = %info.method, path = %info.path, code = response.status().as_u16(),
             from = parts.extensions.get::<Peer>().map(|peer| tracing::field::display(peer.address)),
-            micros = took.as_micros(), audit_id = audit_id.to_str().unwrap_or_default(), "request"
+            micros = elapsed.as_micros(), audit_id = audit_id.to_str().unwrap_or_default(), "request"
         );
         response.headers_mut().insert(AUDIT_ID, audit_id);
-        if let Some(record) = Record::of(&parts) {
-            record.answered(stage, response.status()).await;
+        if let Some(context) = AuditContext::from_parts(&parts) {
+            context.log_stage(stage, response.status()).await;
         }
         let labels = self.labels(&info, response.status());
-        self.metrics.answered(&labels, (!is_stream(&info)).then_some(took));
+        self.metrics.observe_request(&labels, (!is_long_running(&info)).then_some(elapsed));
         if info.method == Method::HEAD { head::without_body(response) } else { response }
     }
 
     /// Tells whoever may use a resource that it is deprecated.
-    fn warn(&self, info: &RequestInfo, response: &mut Response<Body>) {
+    fn warn_deprecated(&self, info: &RequestInfo, response: &mut Response<Body>) {
         if !info.is_resource || matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
         {
             return;
@@ -255,7 +255,7 @@ impl HandlerChain {
     }
 
     /// Everything that may refuse the request, then the handler.
-    async fn steps(
+    async fn run_filters(
         self: &Arc<Self>,
         parts: &Parts,
         info: &RequestInfo,
@@ -265,39 +265,40 @@ impl HandlerChain {
         if parts.extensions.get::<proxy::PagePrefix>().is_none() {
             if let Some(frontend) = self.config.frontend.as_ref().filter(|frontend| frontend.serves(parts)) {
                 return Ok(frontend
-                    .answer(Backend(self.clone()), Request::from_parts(parts.clone(), body))
+                    .handle(Backend(self.clone()), Request::from_parts(parts.clone(), body))
                     .await);
             }
-            refuse_other_sites(parts)?;
+            check_origin(parts)?;
         }
         if let Some(mount) = self.mount(&info.path) {
-            return Ok(mount::pass(self, mount, parts, info, body).await);
+            return Ok(mount::serve(self, mount, parts, info, body).await);
         }
-        let time = self.time_for(info)?;
+        let timeout = self.request_timeout(info)?;
         let user = self.authenticator.identify(parts, &self.authorizer).await?;
-        let record = Record::of(parts);
-        if let Some(record) = record {
-            record.received(parts, info, &user).await;
+        let context = AuditContext::from_parts(parts);
+        if let Some(context) = context {
+            context.log_received(parts, info, &user).await;
         }
         // Who is refused anyway does not use a fault up.
-        if let Some(faults) = self.config.faults.as_ref().filter(|faults| faults.affect_requests())
+        if let Some(faults) = self.config.faults.as_ref().filter(|faults| faults.has_request_faults())
             && self.authorizer.authorize(&user, info).await.is_ok()
         {
             faults.inject(info, &user.name).await?;
         }
-        if is_stream(info) {
+        if is_long_running(info) {
             self.authorize_request(&user, info).await?;
-            let running = self.metrics.start_long(info.verb.as_str(), &info.group, self.known_plural(info));
-            let response = self.dispatch_limited(parts, info, user, body).await?;
-            let recorded = record.map(|record| record.until_end(response.status()));
-            let response = self.until_stopped(response, (running, recorded));
+            let running =
+                self.metrics.track_long_running(info.verb.as_str(), &info.group, self.known_plural(info));
+            let response = self.dispatch_restricted(parts, info, user, body).await?;
+            let completion = context.map(|context| context.completion_guard(response.status()));
+            let response = self.until_stopped(response, (running, completion));
             return Ok(websocket::upgrade_if_requested(parts, info, response).await);
         }
         let _seat = self.acquire_seat(&user, info).await?;
-        let _running = self.metrics.start(info.verb.is_write());
+        let _running = self.metrics.track_in_flight(info.verb.is_write());
         self.authorize_request(&user, info).await?;
-        let handled = self.dispatch_limited(parts, info, user, body);
-        match tokio::time::timeout(time, handled).await {
+        let handled = self.dispatch_restricted(parts, info, user, body);
+        match tokio::time::timeout(timeout, handled).await {
             Ok(answer) => answer,
             Err(_) => Err(Status::timeout("request did not complete within the allotted timeout", 0)),
         }
@@ -307,15 +308,15 @@ impl HandlerChain {
     ///
     /// # Errors
     /// 400 when it says something that is no duration.
-    fn time_for(&self, info: &RequestInfo) -> Result<Duration, Status> {
-        let most = self.config.limits.request_timeout;
-        let asked = match info.query.non_empty("timeout").filter(|_| !is_stream(info)) {
+    fn request_timeout(&self, info: &RequestInfo) -> Result<Duration, Status> {
+        let max = self.config.limits.request_timeout;
+        let requested = match info.query.non_empty("timeout").filter(|_| !is_long_running(info)) {
             None => Duration::ZERO,
-            Some(text) => coracle_api::time::duration(text).map_err(|why| {
-                Status::bad_request(format!("invalid timeout specified in the request URL - {why}"))
+            Some(text) => coracle_api::time::duration(text).map_err(|error| {
+                Status::bad_request(format!("invalid timeout specified in the request URL - {error}"))
             })?,
         };
-        Ok(if asked.is_zero() { most } else { asked.min(most) })
+        Ok(if requested.is_zero() { max } else { requested.min(max) })
     }
 
     /// The component that answers a path, if it is not this server itself.
@@ -328,9 +329,9 @@ impl HandlerChain {
     /// # Errors
     /// 403, worded as kube-apiserver does.
     pub(super) async fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let outcome = self.authorizer.authorize(user, info).await;
-        self.registry.decisions().authorized(outcome.is_ok(), began.elapsed());
+        self.registry.decision_metrics().observe_authorization(outcome.is_ok(), started_at.elapsed());
         outcome
     }
 
@@ -346,7 +347,7 @@ impl HandlerChain {
     async fn acquire_seat(&self, user: &UserInfo, info: &RequestInfo) -> Result<Option<Seat>, Status> {
         let seat = self.flow.acquire_seat(&attributes(user, info)).await;
         if seat.is_err() {
-            self.metrics.refused();
+            self.metrics.count_dropped();
         }
         seat
     }
@@ -361,7 +362,7 @@ impl HandlerChain {
             return response;
         }
         let stopping = Box::pin(self.stopping.clone().cancelled_owned());
-        response.map(|body| Body::new(UntilStopped { body, stopping, _counted: running }))
+        response.map(|body| Body::new(UntilStopped { body, stopping, _guards: running }))
     }
 
     /// The plural if it is served; what clients make up never becomes a label.
@@ -406,7 +407,7 @@ impl HandlerChain {
 struct UntilStopped {
     body: Body,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
-    _counted: (GaugeGuard, Option<PendingCompletion>),
+    _guards: (GaugeGuard, Option<PendingCompletion>),
 }
 
 impl http_body::Body for UntilStopped {
@@ -428,7 +429,7 @@ impl http_body::Body for UntilStopped {
 /// Refuses a stream that a page of another site opens: browsers show a client certificate to whoever
 /// asks for one, and no rule of theirs keeps websockets apart. A page of this machine, as behind
 /// `kubectl proxy`, is its user's own.
-fn refuse_other_sites(parts: &Parts) -> Result<(), Status> {
+fn check_origin(parts: &Parts) -> Result<(), Status> {
     let (true, Some(origin)) = (parts.headers.contains_key(UPGRADE), parts.headers.get(ORIGIN)) else {
         return Ok(());
     };
@@ -477,7 +478,7 @@ mod tests {
         ];
         for (uri, want) in table {
             let (path, query) = uri.split_once('?').map_or((uri, None), |(p, q)| (p, Some(q)));
-            assert_eq!(is_stream(&RequestInfo::parse(&Method::GET, path, query)), want, "{uri}");
+            assert_eq!(is_long_running(&RequestInfo::parse(&Method::GET, path, query)), want, "{uri}");
         }
     }
 
@@ -488,7 +489,7 @@ mod tests {
             if upgrade {
                 request = request.header(UPGRADE, "websocket");
             }
-            refuse_other_sites(&request.body(()).unwrap().into_parts().0).is_err()
+            check_origin(&request.body(()).unwrap().into_parts().0).is_err()
         };
         assert!(refused("https://evil.example", true) && refused("null", true));
         assert!(refused("https://api.example", true), "another port is another site");

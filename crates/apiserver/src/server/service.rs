@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::audit::{self, Audit};
 use crate::authentication;
-use crate::outbound::{KubeconfigError, Remote};
+use crate::outbound::{KubeconfigError, ReviewWebhook};
 use crate::registry::{self, Registry};
 use crate::server::config::Config;
 use crate::server::health::Readiness;
 use crate::server::masters::Master;
-use crate::server::rbac_informer::Feed;
+use crate::server::rbac_informer::RbacInformer;
 use crate::server::router::Router;
 use crate::server::{bootstrap, compaction, listener};
 
@@ -45,12 +45,12 @@ pub enum Error {
     #[error("the registry could not start")]
     Registry(#[source] registry::StartError),
     /// Objects that every cluster has could not be written.
-    #[error("bootstrap of {what} failed: {why}")]
+    #[error("bootstrap of {what} failed: {message}")]
     Bootstrap {
         /// The object concerned.
         what: String,
         /// What the registry answered.
-        why: String,
+        message: String,
     },
 }
 
@@ -85,7 +85,8 @@ impl Service {
         let (listener, local_addr) = bind(config.listen)?;
         let (mount_listener, mount_addr) = config.mount_listen.map(bind).transpose()?.unzip();
         let webhook = config.authorization_webhook.as_ref();
-        let webhook = webhook.map(|file| Remote::of_kubeconfig(&file.text, &file.folder)).transpose();
+        let webhook =
+            webhook.map(|file| ReviewWebhook::from_kubeconfig(&file.text, &file.folder)).transpose();
         let webhook = webhook.map_err(Error::AuthorizationWebhook)?;
         let registry = Registry::new(
             kv.clone(),
@@ -146,8 +147,8 @@ impl Service {
             () = shutdown.cancelled() => return Ok(()),
         }
         tracing::info!(%address, "API server is ready");
-        if let Some(every) = config.compact_every {
-            tokio::spawn(compaction::run(kv.clone(), every, running.clone()));
+        if let Some(interval) = config.compact_every {
+            tokio::spawn(compaction::run(kv.clone(), interval, running.clone()));
         }
 
         let stopping = handle.readiness.stopping();
@@ -161,7 +162,7 @@ impl Service {
             let router = handle.router.mount_only();
             listener::serve(listener, config.tls.clone(), router, &config, &stopping).await;
         };
-        tokio::join!(serving, mounted, master.keep(&config, &*kv, &registry, &shutdown), async {
+        tokio::join!(serving, mounted, master.run(&config, &*kv, &registry, &shutdown), async {
             shutdown.cancelled().await;
             stopping.cancel();
         });
@@ -181,15 +182,15 @@ async fn start(
 ) -> Result<(), Error> {
     registry.start(running.clone()).await.map_err(Error::Registry)?;
     handle.readiness.registry_started();
-    let unread = |source: coracle_store::Error| {
+    let store_error = |source: coracle_store::Error| {
         Error::Registry(registry::StartError::Store { what: "the masters", source: source.into() })
     };
-    let masters = master.all(kv).await.map_err(unread)?;
+    let masters = master.all(kv).await.map_err(store_error)?;
     bootstrap::run(config, registry, &masters).await?;
     handle.readiness.bootstrapped();
-    handle.router.flow().follow(registry, running);
-    handle.router.aggregation().follow(registry, running).await;
-    Feed::start(handle.router.authorizer().index(), registry, running).synced().await;
+    handle.router.flow().start(registry, running);
+    handle.router.aggregation().start(registry, running).await;
+    RbacInformer::start(handle.router.authorizer().index(), registry, running).synced().await;
     handle.readiness.authorizer_synced();
     Ok(())
 }

@@ -35,7 +35,7 @@ pub(crate) struct Page {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum PageFormat {
     Text,
     /// An object of one of the [`VERSIONS`].
     Object(&'static str, Encoding),
@@ -91,17 +91,17 @@ impl Page {
     ///
     /// # Errors
     /// 406 when it takes neither text nor an object that is named in full.
-    pub(crate) fn answer(self, headers: &HeaderMap, query: &Query) -> Result<Response<Body>, Status> {
+    pub(crate) fn render(self, headers: &HeaderMap, query: &Query) -> Result<Response<Body>, Status> {
         let page = self.kind.to_ascii_lowercase();
-        match form(headers, self.kind).ok_or_else(|| Status::not_acceptable(&OFFERED))? {
-            Form::Text => {
+        match negotiate_format(headers, self.kind).ok_or_else(|| Status::not_acceptable(&OFFERED))? {
+            PageFormat::Text => {
                 let head = format!(
                     "\n{NAME} {page}\nWarning: This endpoint is not meant to be machine parseable, has no formatting \
                      compatibility guarantees and is for debugging purposes only.\n"
                 );
                 Ok(respond::text(StatusCode::OK, head + &self.text))
             }
-            Form::Object(version, encoding) => {
+            PageFormat::Object(version, encoding) => {
                 let mut object = self.fields;
                 object["kind"] = self.kind.into();
                 object["apiVersion"] = format!("{GROUP}/{version}").into();
@@ -110,10 +110,10 @@ impl Page {
                 let format = ObjectFormat { encoding, pretty, ..ObjectFormat::default() };
                 let mut response = respond::object(StatusCode::OK, &object, format);
                 if version != VERSIONS[0] {
-                    let why = format!(
+                    let warning = format!(
                         "This version of the {page} endpoint is deprecated. Please use a newer version."
                     );
-                    respond::warn(&mut response, &[why]);
+                    respond::warn(&mut response, &[warning]);
                 }
                 Ok(response)
             }
@@ -122,14 +122,14 @@ impl Page {
 }
 
 /// The first form in order of preference that there is of a page.
-fn form(headers: &HeaderMap, kind: &str) -> Option<Form> {
+fn negotiate_format(headers: &HeaderMap, kind: &str) -> Option<PageFormat> {
     let clauses = accepted(headers);
     if clauses.is_empty() {
-        return Some(Form::Text);
+        return Some(PageFormat::Text);
     }
     clauses.iter().find_map(|clause| {
-        let Some(wanted) = clause.parameter("as") else {
-            return matches!(clause.media_type, "text/plain" | "text/*" | "*/*").then_some(Form::Text);
+        let Some(requested) = clause.parameter("as") else {
+            return matches!(clause.media_type, "text/plain" | "text/*" | "*/*").then_some(PageFormat::Text);
         };
         let encoding = match clause.media_type {
             "application/json" | "application/*" | "*/*" => Encoding::Json,
@@ -137,7 +137,8 @@ fn form(headers: &HeaderMap, kind: &str) -> Option<Form> {
             _ => return None,
         };
         let version = VERSIONS.into_iter().find(|version| clause.parameter("v") == Some(*version))?;
-        (wanted == kind && clause.parameter("g") == Some(GROUP)).then_some(Form::Object(version, encoding))
+        (requested == kind && clause.parameter("g") == Some(GROUP))
+            .then_some(PageFormat::Object(version, encoding))
     })
 }
 
@@ -149,26 +150,26 @@ mod tests {
     #[test]
     fn objects_must_be_named_in_full() {
         let rows = [
-            ("", Some(Form::Text)),
-            ("*/*", Some(Form::Text)),
-            ("text/plain", Some(Form::Text)),
+            ("", Some(PageFormat::Text)),
+            ("*/*", Some(PageFormat::Text)),
+            ("text/plain", Some(PageFormat::Text)),
             ("application/json", None),
             ("application/json;v=v1beta1;g=config.k8s.io", None),
             ("application/json;v=v1beta1;g=config.k8s.io;as=Flagz", None),
             (
                 "application/json;v=v1beta1;g=config.k8s.io;as=Statusz",
-                Some(Form::Object("v1beta1", Encoding::Json)),
+                Some(PageFormat::Object("v1beta1", Encoding::Json)),
             ),
             (
                 "application/yaml;v=v1alpha1;g=config.k8s.io;as=Statusz",
-                Some(Form::Object("v1alpha1", Encoding::Yaml)),
+                Some(PageFormat::Object("v1alpha1", Encoding::Yaml)),
             ),
-            ("application/json;v=v9;g=config.k8s.io;as=Statusz, */*", Some(Form::Text)),
+            ("application/json;v=v9;g=config.k8s.io;as=Statusz, */*", Some(PageFormat::Text)),
         ];
         for (accept, want) in rows {
             let mut headers = HeaderMap::new();
             headers.insert(ACCEPT, HeaderValue::from_static(accept));
-            assert_eq!(form(&headers, "Statusz"), want, "{accept}");
+            assert_eq!(negotiate_format(&headers, "Statusz"), want, "{accept}");
         }
     }
 

@@ -20,7 +20,7 @@ use jiff::Timestamp;
 
 use crate::storage::EnvelopeError;
 use key::{KeyError, Method, SealingKey};
-use kms::{ProviderError, Service};
+use kms::{KmsProvider, ProviderError};
 
 /// Why an `EncryptionConfiguration` cannot be followed.
 #[derive(Debug, thiserror::Error)]
@@ -61,14 +61,14 @@ pub enum EncryptionError {
     },
     /// A key management service is not described as it should be.
     #[error(transparent)]
-    Service(#[from] ProviderError),
+    Kms(#[from] ProviderError),
 }
 
 /// Which kinds are encrypted, and with what.
 #[derive(Clone, Default)]
 pub struct Encryption {
     kinds: HashMap<String, Arc<Keyring>>,
-    services: Vec<Arc<Service>>,
+    services: Vec<Arc<KmsProvider>>,
 }
 
 impl std::fmt::Debug for Encryption {
@@ -84,12 +84,12 @@ pub(crate) struct Keyring(Vec<Keys>);
 enum Keys {
     /// New values are not encrypted, if this comes first.
     Identity,
-    Given(Vec<(u32, Arc<SealingKey>)>),
-    Served(Arc<Service>),
+    Static(Vec<(u32, Arc<SealingKey>)>),
+    Kms(Arc<KmsProvider>),
 }
 
 /// The key that new values are sealed with.
-pub(crate) struct Writer {
+pub(crate) struct WriteKey {
     id: u32,
     key: Arc<SealingKey>,
 }
@@ -132,14 +132,14 @@ impl Encryption {
     /// # Errors
     /// What is wrong with it, or not offered here.
     pub fn parse(text: &str) -> Result<Self, EncryptionError> {
-        let told: Configuration = serde_saphyr::from_str(text)?;
-        let is_known = matches!(told.api_version.as_str(), "apiserver.config.k8s.io/v1");
-        if !is_known || told.kind != "EncryptionConfiguration" {
+        let config: Configuration = serde_saphyr::from_str(text)?;
+        let is_known = matches!(config.api_version.as_str(), "apiserver.config.k8s.io/v1");
+        if !is_known || config.kind != "EncryptionConfiguration" {
             return Err(EncryptionError::Kind);
         }
         let mut kinds = HashMap::new();
         let mut services = Vec::new();
-        for group in told.resources {
+        for group in config.resources {
             let keyring = Arc::new(Keyring::new(group.providers)?);
             services.extend(keyring.services().cloned());
             for kind in group.resources {
@@ -154,7 +154,7 @@ impl Encryption {
     }
 
     /// Whether key management services have a say.
-    pub(crate) fn is_served(&self) -> bool {
+    pub(crate) fn has_kms(&self) -> bool {
         !self.services.is_empty()
     }
 
@@ -166,12 +166,12 @@ impl Encryption {
     /// Asks the key management services for their keys; answers whether another key writes now. Where
     /// one of them is in [`Encryption::health_error`], the keys that were known stay.
     pub(crate) async fn refresh(&self, kv: &dyn Kv, now: Timestamp) -> bool {
-        let answers = self.services.iter().map(|service| service.refresh(kv, now));
-        futures::future::join_all(answers).await.contains(&true)
+        let refreshes = self.services.iter().map(|service| service.refresh(kv, now));
+        futures::future::join_all(refreshes).await.contains(&true)
     }
 
     /// The keys of a kind, if it is encrypted.
-    pub(crate) fn of(&self, group: &str, plural: &str) -> Option<Arc<Keyring>> {
+    pub(crate) fn keyring(&self, group: &str, plural: &str) -> Option<Arc<Keyring>> {
         let name = if group.is_empty() { plural.to_owned() } else { format!("{plural}.{group}") };
         self.kinds.get(&name).cloned()
     }
@@ -190,15 +190,15 @@ impl Keyring {
                     continue;
                 }
                 Provider::Kms(settings) => {
-                    all.push(Keys::Served(Arc::new(Service::new(settings)?)));
+                    all.push(Keys::Kms(Arc::new(KmsProvider::new(settings)?)));
                     continue;
                 }
             };
             if keys.is_empty() {
                 return Err(EncryptionError::NoKeys);
             }
-            let keys = keys.into_iter().map(|key| key.usable(method));
-            all.push(Keys::Given(keys.collect::<Result<_, EncryptionError>>()?));
+            let keys = keys.into_iter().map(|key| key.into_sealing_key(method));
+            all.push(Keys::Static(keys.collect::<Result<_, EncryptionError>>()?));
         }
         if all.is_empty() {
             return Err(EncryptionError::NoProviders);
@@ -206,9 +206,9 @@ impl Keyring {
         Ok(Self(all))
     }
 
-    fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
+    fn services(&self) -> impl Iterator<Item = &Arc<KmsProvider>> {
         self.0.iter().filter_map(|keys| match keys {
-            Keys::Served(service) => Some(service),
+            Keys::Kms(service) => Some(service),
             _ => None,
         })
     }
@@ -217,30 +217,30 @@ impl Keyring {
     ///
     /// # Errors
     /// [`EnvelopeError::NoKey`].
-    pub(crate) fn writer(&self) -> Result<Option<Writer>, EnvelopeError> {
+    pub(crate) fn write_key(&self) -> Result<Option<WriteKey>, EnvelopeError> {
         let first = match self.0.first() {
             None | Some(Keys::Identity) => return Ok(None),
-            Some(Keys::Given(keys)) => keys.first().cloned(),
-            Some(Keys::Served(service)) => service.writer(),
+            Some(Keys::Static(keys)) => keys.first().cloned(),
+            Some(Keys::Kms(service)) => service.write_key(),
         };
         let (id, key) = first.ok_or(EnvelopeError::NoKey)?;
-        Ok(Some(Writer { id, key }))
+        Ok(Some(WriteKey { id, key }))
     }
 
     /// Decrypts what a [`Writer`] made; `None` when its key is not here, or anything was changed.
-    pub(crate) fn open(&self, id: u32, sealed: &[u8], header: &[u8], place: &[u8]) -> Option<Bytes> {
+    pub(crate) fn open(&self, id: u32, sealed: &[u8], header: &[u8], storage_key: &[u8]) -> Option<Bytes> {
         let key = self.0.iter().find_map(|keys| match keys {
             Keys::Identity => None,
-            Keys::Given(keys) => keys.iter().find(|(known, _)| *known == id).map(|(_, key)| key.clone()),
-            Keys::Served(service) => service.key(id),
+            Keys::Static(keys) => keys.iter().find(|(known, _)| *known == id).map(|(_, key)| key.clone()),
+            Keys::Kms(service) => service.key(id),
         })?;
-        key.open(sealed, &[header, place].concat()).map(Bytes::from)
+        key.open(sealed, &[header, storage_key].concat()).map(Bytes::from)
     }
 }
 
 impl Key {
     /// The key for a method, with its id.
-    fn usable(self, method: Method) -> Result<(u32, Arc<SealingKey>), EncryptionError> {
+    fn into_sealing_key(self, method: Method) -> Result<(u32, Arc<SealingKey>), EncryptionError> {
         let Self { name, secret } = self;
         let secret = match STANDARD.decode(secret) {
             Ok(secret) => secret,
@@ -253,15 +253,15 @@ impl Key {
     }
 }
 
-impl Writer {
+impl WriteKey {
     /// By what readers find the key; never 0.
     pub(crate) fn id(&self) -> u32 {
         self.id
     }
 
     /// Encrypts `content`; `header` and `place` are bound to it. `None` when it is too long.
-    pub(crate) fn seal(&self, content: &[u8], header: &[u8], place: &[u8]) -> Option<Bytes> {
-        self.key.seal(content, &[header, place].concat()).map(Bytes::from)
+    pub(crate) fn seal(&self, plaintext: &[u8], header: &[u8], storage_key: &[u8]) -> Option<Bytes> {
+        self.key.seal(plaintext, &[header, storage_key].concat()).map(Bytes::from)
     }
 }
 
@@ -273,11 +273,11 @@ mod tests {
         let text = format!(
             "{{kind: EncryptionConfiguration, apiVersion: apiserver.config.k8s.io/v1, resources: [{{resources: [secrets, lamps.x.y], providers: [{providers}]}}]}}"
         );
-        Encryption::parse(&text).map(|encryption| encryption.of("x.y", "lamps").unwrap())
+        Encryption::parse(&text).map(|encryption| encryption.keyring("x.y", "lamps").unwrap())
     }
 
-    fn writer(keys: &Keyring) -> Writer {
-        keys.writer().unwrap().unwrap()
+    fn writer(keys: &Keyring) -> WriteKey {
+        keys.write_key().unwrap().unwrap()
     }
 
     fn provider(name: &str, byte: u8) -> String {
@@ -289,10 +289,10 @@ mod tests {
         for name in ["aesgcm", "aescbc", "secretbox"] {
             let keys = keyring(&provider(name, 1)).unwrap();
             let id = writer(&keys).id();
-            for content in [&b"secret"[..], b"", &[7; 4096]] {
-                let sealed = writer(&keys).seal(content, b"head", b"/place").unwrap();
+            for plaintext in [&b"secret"[..], b"", &[7; 4096]] {
+                let sealed = writer(&keys).seal(plaintext, b"head", b"/place").unwrap();
                 assert!(!sealed.windows(6).any(|part| part == b"secret"));
-                assert_eq!(keys.open(id, &sealed, b"head", b"/place").unwrap(), content, "{name}");
+                assert_eq!(keys.open(id, &sealed, b"head", b"/place").unwrap(), plaintext, "{name}");
                 assert_eq!(keys.open(id, &sealed, b"head", b"/other"), None, "{name}");
                 assert_eq!(keys.open(id, &sealed, b"deaf", b"/place"), None, "{name}");
                 for length in [0, 9, 20, 40, sealed.len() - 1] {
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn configurations_that_cannot_be_followed_are_refused() {
-        assert!(keyring("{identity: {}}").unwrap().writer().unwrap().is_none());
+        assert!(keyring("{identity: {}}").unwrap().write_key().unwrap().is_none());
         for wrong in [
             "",
             "{kms: {name: a, endpoint: 'unix:///kms'}}",

@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::Value;
 
 use crate::storage::Keyring;
-use crate::storage::encryption::Writer;
+use crate::storage::encryption::WriteKey;
 
 /// The only format so far.
 const FORMAT_JSON: u8 = 1;
@@ -66,17 +66,17 @@ impl Stored {
     ///
     /// # Errors
     /// [`EnvelopeError::Key`] when the value is too long to be sealed, [`EnvelopeError::NoKey`].
-    pub(crate) fn encode(&self, keys: Option<&Keyring>, place: &[u8]) -> Result<Bytes, EnvelopeError> {
-        let writer = keys.map_or(Ok(None), Keyring::writer)?;
+    pub(crate) fn encode(&self, keys: Option<&Keyring>, storage_key: &[u8]) -> Result<Bytes, EnvelopeError> {
+        let writer = keys.map_or(Ok(None), Keyring::write_key)?;
         let mut out = BytesMut::with_capacity(HEADER_BYTES + self.json.len());
         out.put_u8(FORMAT_JSON);
         out.put_u32(self.schema_version);
-        out.put_u32(writer.as_ref().map_or(0, Writer::id));
+        out.put_u32(writer.as_ref().map_or(0, WriteKey::id));
         out.put_u32(u32::try_from(self.splice_at).unwrap_or(u32::MAX));
         match writer {
             None => out.put_slice(&self.json),
             Some(writer) => {
-                let sealed = writer.seal(&self.json, &out, place);
+                let sealed = writer.seal(&self.json, &out, storage_key);
                 out.put_slice(&sealed.ok_or(EnvelopeError::Key(writer.id()))?);
             }
         }
@@ -92,7 +92,11 @@ impl Stored {
     ///
     /// # Errors
     /// [`EnvelopeError`] when it was not written by [`Stored::encode`] of this version.
-    pub(crate) fn decode(value: &Bytes, keys: Option<&Keyring>, place: &[u8]) -> Result<Self, EnvelopeError> {
+    pub(crate) fn decode(
+        value: &Bytes,
+        keys: Option<&Keyring>,
+        storage_key: &[u8],
+    ) -> Result<Self, EnvelopeError> {
         let header = value.get(..HEADER_BYTES).ok_or(EnvelopeError::Truncated)?;
         if header[0] != FORMAT_JSON {
             return Err(EnvelopeError::Format(header[0]));
@@ -103,7 +107,7 @@ impl Stored {
         let json = match number(5) {
             0 => value.slice(HEADER_BYTES..),
             id => {
-                let opened = keys.and_then(|keys| keys.open(id, &value[HEADER_BYTES..], header, place));
+                let opened = keys.and_then(|keys| keys.open(id, &value[HEADER_BYTES..], header, storage_key));
                 opened.ok_or(EnvelopeError::Key(id))?
             }
         };
@@ -158,7 +162,7 @@ fn write_object(value: &Value, out: &mut Vec<u8>) -> usize {
             "resourceVersion" => {}
             "managedFields" => {
                 write_key(key, out);
-                write_managers(field, out);
+                write_managed_fields(field, out);
             }
             _ => write_member(key, field, out),
         }
@@ -182,8 +186,8 @@ pub(crate) fn write_type(api_version: &str, kind: &str, out: &mut Vec<u8>) {
 }
 
 /// Appends a list of managers. What they own is JSON already, see [`coracle_machinery::managed::read`].
-fn write_managers(managers: &Value, out: &mut Vec<u8>) {
-    let Some(entries) = managers.as_array() else { return write_value(managers, out) };
+fn write_managed_fields(managed_fields: &Value, out: &mut Vec<u8>) {
+    let Some(entries) = managed_fields.as_array() else { return write_value(managed_fields, out) };
     out.push(b'[');
     for (at, entry) in entries.iter().enumerate() {
         out.extend_from_slice(if at == 0 { b"{" } else { b",{" });

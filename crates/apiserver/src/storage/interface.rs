@@ -21,7 +21,7 @@ const FRESH_WAIT: Duration = Duration::from_millis(500);
 /// Beyond it: 504 with a hint to try again, as from kube-apiserver.
 const FUTURE_WAIT: Duration = Duration::from_secs(3);
 /// Keys read at once when a past state is read from the store.
-const PAST_PAGE_KEYS: usize = 1_000;
+const RANGE_PAGE_KEYS: usize = 1_000;
 
 /// Which state a read is to show, as `resourceVersion` and `resourceVersionMatch` say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(crate) enum VersionMatch {
 
 /// Where a state that is new enough can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum ReadSource {
     /// In the cache.
     Cache,
     /// Only in the store: the cache cannot be known to be as new.
@@ -80,8 +80,8 @@ impl Storage {
         key: &ObjectKey,
         at: VersionMatch,
     ) -> Result<Option<Arc<Object>>, StorageError> {
-        let cache = self.caches.kind(kind).await?;
-        if self.source(&cache, at).await? == Source::Cache {
+        let cache = self.caches.get_or_load(kind).await?;
+        if self.choose_source(&cache, at).await? == ReadSource::Cache {
             return Ok(cache.get(key.tail()));
         }
         let found = transaction::get(&*self.kv, key.bytes()).await?;
@@ -100,25 +100,27 @@ impl Storage {
         start: Option<&str>,
         limit: Option<usize>,
     ) -> Result<Page, StorageError> {
-        let cache = self.caches.kind(kind).await?;
+        let cache = self.caches.get_or_load(kind).await?;
         let at_least = self.caches.progress();
         let source = match at {
-            VersionMatch::Any => return Ok(cached_page(&cache, predicate, start, limit, at_least)),
-            _ => self.source(&cache, at).await?,
+            VersionMatch::Any => return Ok(list_from_cache(&cache, predicate, start, limit, at_least)),
+            _ => self.choose_source(&cache, at).await?,
         };
         match (at, source) {
             (VersionMatch::Exact(version), source) => {
                 // Nothing of the kind changed since: today's state is that state.
-                if source == Source::Cache && cache.changed_at() <= version {
-                    let page = cached_page(&cache, predicate, start, limit, version);
+                if source == ReadSource::Cache && cache.changed_at() <= version {
+                    let page = list_from_cache(&cache, predicate, start, limit, version);
                     if page.revision == version {
                         return Ok(page);
                     }
                 }
-                self.stored_page(&cache, predicate, version, start, limit).await
+                self.list_from_store(&cache, predicate, version, start, limit).await
             }
-            (_, Source::Cache) => Ok(cached_page(&cache, predicate, start, limit, self.caches.progress())),
-            (_, Source::Store) => self.stored_page(&cache, predicate, 0, start, limit).await,
+            (_, ReadSource::Cache) => {
+                Ok(list_from_cache(&cache, predicate, start, limit, self.caches.progress()))
+            }
+            (_, ReadSource::Store) => self.list_from_store(&cache, predicate, 0, start, limit).await,
         }
     }
 
@@ -126,16 +128,21 @@ impl Storage {
     ///
     /// # Errors
     /// [`StorageError::TooLargeResourceVersion`] when even the store has not reached it.
-    pub(crate) async fn source(&self, cache: &KindCache, at: VersionMatch) -> Result<Source, StorageError> {
+    pub(crate) async fn choose_source(
+        &self,
+        cache: &KindCache,
+        at: VersionMatch,
+    ) -> Result<ReadSource, StorageError> {
         match at {
-            VersionMatch::Any => Ok(Source::Cache),
+            VersionMatch::Any => Ok(ReadSource::Cache),
             VersionMatch::NotOlderThan(version) | VersionMatch::Exact(version) => {
-                self.require(cache, version).await
+                self.wait_until_fresh(cache, version).await
             }
             VersionMatch::MostRecent => {
                 let revision = self.caches.store_revision().await?;
-                let shown = cache.changed_at() >= revision || self.caches.reach(revision, FRESH_WAIT).await;
-                Ok(if shown { Source::Cache } else { Source::Store })
+                let is_fresh = cache.changed_at() >= revision
+                    || self.caches.wait_for_revision(revision, FRESH_WAIT).await;
+                Ok(if is_fresh { ReadSource::Cache } else { ReadSource::Store })
             }
         }
     }
@@ -145,27 +152,31 @@ impl Storage {
     ///
     /// # Errors
     /// As [`Self::source`].
-    pub(crate) async fn require(&self, cache: &KindCache, version: i64) -> Result<Source, StorageError> {
-        if cache.changed_at() >= version || self.caches.reach(version, FUTURE_WAIT).await {
-            return Ok(Source::Cache);
+    pub(crate) async fn wait_until_fresh(
+        &self,
+        cache: &KindCache,
+        version: i64,
+    ) -> Result<ReadSource, StorageError> {
+        if cache.changed_at() >= version || self.caches.wait_for_revision(version, FUTURE_WAIT).await {
+            return Ok(ReadSource::Cache);
         }
         let current = self.caches.store_revision().await?;
         if current >= version {
-            return Ok(Source::Store);
+            return Ok(ReadSource::Store);
         }
         Err(StorageError::TooLargeResourceVersion { requested: version, current })
     }
 
     /// Waits a little until the caches have a write of this server, so that whoever reads them next sees it.
     pub(crate) async fn wait_for_cache(&self, revision: i64) {
-        self.caches.reach(revision, FRESH_WAIT).await;
+        self.caches.wait_for_revision(revision, FRESH_WAIT).await;
     }
 
     /// A page of the state at `revision` (0: the newest), read from the store.
     ///
     /// # Errors
     /// [`StorageError`].
-    pub(crate) async fn stored_page(
+    pub(crate) async fn list_from_store(
         &self,
         cache: &KindCache,
         predicate: &SelectionPredicate,
@@ -182,11 +193,11 @@ impl Storage {
             let mut request = RangeRequest::new(KeyRange::Range(from, end.clone()));
             request.revision = page.revision;
             request.limit = if predicate.is_everything() {
-                limit.saturating_add(1).min(PAST_PAGE_KEYS)
+                limit.saturating_add(1).min(RANGE_PAGE_KEYS)
             } else {
-                PAST_PAGE_KEYS
+                RANGE_PAGE_KEYS
             };
-            let answer = self.kv.range(request).await.map_err(|error| match error {
+            let response = self.kv.range(request).await.map_err(|error| match error {
                 Error::FutureRevision => StorageError::TooLargeResourceVersion {
                     requested: revision,
                     current: self.caches.progress(),
@@ -194,11 +205,11 @@ impl Storage {
                 other => other.into(),
             })?;
             if page.revision == 0 {
-                page.revision = answer.revision;
+                page.revision = response.revision;
             }
-            let total = page.objects.len() + usize::try_from(answer.count).unwrap_or_default();
-            let next = answer.kvs.last().map(|kv| key::after(&kv.key));
-            for object in answer.kvs.iter().filter_map(|kv| cache.decode(kv)) {
+            let total = page.objects.len() + usize::try_from(response.count).unwrap_or_default();
+            let next = response.kvs.last().map(|kv| key::after(&kv.key));
+            for object in response.kvs.iter().filter_map(|kv| cache.decode(kv)) {
                 // Whatever is left, selected or not, makes another page.
                 if page.objects.len() == limit {
                     page.more = true;
@@ -209,7 +220,7 @@ impl Storage {
                     page.objects.push(Arc::new(object));
                 }
             }
-            match next.filter(|_| answer.more) {
+            match next.filter(|_| response.more) {
                 Some(next) => from = next,
                 None => return Ok(page),
             }
@@ -217,7 +228,7 @@ impl Storage {
     }
 }
 
-fn cached_page(
+fn list_from_cache(
     cache: &KindCache,
     predicate: &SelectionPredicate,
     start: Option<&str>,

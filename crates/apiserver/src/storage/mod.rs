@@ -33,7 +33,7 @@ pub use encryption::{Encryption, EncryptionError};
 pub use envelope::EnvelopeError;
 pub(crate) use envelope::Stored;
 pub use error::StorageError;
-pub(crate) use interface::{Source, Storage, VersionMatch};
+pub(crate) use interface::{ReadSource, Storage, VersionMatch};
 pub(crate) use key::ObjectKey;
 pub(crate) use names::{generated_name, random_suffix};
 pub(crate) use predicate::SelectionPredicate;

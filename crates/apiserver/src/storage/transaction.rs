@@ -101,11 +101,11 @@ impl Transaction {
         self.success.push(write);
         let request =
             TxnRequest { compare: self.compare, success: self.success, failure: vec![Op::Range(read)] };
-        let mut answer = kv.txn(request).await?;
-        if answer.succeeded {
-            return Ok(TxnOutcome::Committed(answer.revision));
+        let mut response = kv.txn(request).await?;
+        if response.succeeded {
+            return Ok(TxnOutcome::Committed(response.revision));
         }
-        match answer.responses.pop() {
+        match response.responses.pop() {
             Some(OpResponse::Range(mut range)) => Ok(TxnOutcome::Conflict(range.kvs.pop())),
             _ => Ok(TxnOutcome::Conflict(None)),
         }

@@ -24,9 +24,9 @@ use crate::informer::{Informer, Object};
 
 /// How long to wait for the informers to show what was written. Beyond it the watch is taken to
 /// be broken, and the controller goes on with what it sees (client-go's expectations expire too).
-const OBSERVE_MAX: Duration = Duration::from_secs(60);
+const EXPECTATIONS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the wait looks again although no event has arrived (a relist brings none).
-const OBSERVE_POLL: Duration = Duration::from_secs(1);
+const EXPECTATIONS_POLL: Duration = Duration::from_secs(1);
 /// How many writes of a batch are in flight at most.
 const BATCH_WIDTH_MAX: usize = 64;
 
@@ -72,28 +72,28 @@ pub struct Outcome {
     pub written: usize,
     /// What ended it, if not its end.
     pub failure: Option<Failure>,
-    pending: Vec<Pending>,
+    expectations: Vec<Expectation>,
 }
 
 /// Something the informers have yet to show.
 #[derive(Debug)]
-enum Pending {
+enum Expectation {
     Revision { kind: Kind, revision: u64 },
-    Gone { kind: Kind, namespace: String, name: String, uid: String },
+    Deleted { kind: Kind, namespace: String, name: String, uid: String },
 }
 
 /// The part of an answer that matters here; the rest is not even parsed.
 #[derive(Deserialize)]
-struct Answer {
+struct WriteResponse {
     #[serde(default)]
     kind: String,
     #[serde(default)]
-    metadata: AnswerMeta,
+    metadata: ResponseMeta,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct AnswerMeta {
+struct ResponseMeta {
     #[serde(default)]
     name: String,
     #[serde(default)]
@@ -101,18 +101,18 @@ struct AnswerMeta {
 }
 
 /// An informer as a witness of writes.
-trait Witness: Send + Sync {
+trait Observer: Send + Sync {
     fn revision(&self) -> tokio::sync::watch::Receiver<u64>;
     /// Whether the object with this uid is stored and not being deleted.
-    fn holds(&self, namespace: &str, name: &str, uid: &str) -> bool;
+    fn contains_live(&self, namespace: &str, name: &str, uid: &str) -> bool;
 }
 
-impl<K: Object> Witness for Informer<K> {
+impl<K: Object> Observer for Informer<K> {
     fn revision(&self) -> tokio::sync::watch::Receiver<u64> {
         Informer::revision(self)
     }
 
-    fn holds(&self, namespace: &str, name: &str, uid: &str) -> bool {
+    fn contains_live(&self, namespace: &str, name: &str, uid: &str) -> bool {
         self.get(Some(namespace), name).is_some_and(|object| {
             let meta = object.meta();
             meta.uid.as_deref() == Some(uid) && meta.deletion_timestamp.is_none()
@@ -126,7 +126,7 @@ pub struct Executor {
     client: kube::Client,
     recorder: Recorder,
     metrics: Arc<Metrics>,
-    witnesses: HashMap<(String, String), Arc<dyn Witness>>,
+    observers: HashMap<(String, String), Arc<dyn Observer>>,
 }
 
 impl Executor {
@@ -138,14 +138,14 @@ impl Executor {
     /// An executor without witnesses: [`Self::observed`] returns at once.
     #[must_use]
     pub fn new(client: kube::Client, recorder: Recorder) -> Self {
-        Executor { client, recorder, metrics: Arc::default(), witnesses: HashMap::new() }
+        Executor { client, recorder, metrics: Arc::default(), observers: HashMap::new() }
     }
 
     /// Lets the informer witness writes of its kind. It must hold every object that is written.
-    pub fn witness<K: Object>(&mut self, informer: &Informer<K>) {
+    pub fn track<K: Object>(&mut self, informer: &Informer<K>) {
         let resource = informer.resource();
         let kind = (resource.group.clone(), resource.kind.clone());
-        self.witnesses.insert(kind, Arc::new(informer.clone()));
+        self.observers.insert(kind, Arc::new(informer.clone()));
     }
 
     /// The counters that writes are counted in.
@@ -164,9 +164,9 @@ impl Executor {
                 }
                 Action::Write(write) => {
                     let result = self.write(write).await;
-                    outcome.take(result);
+                    outcome.record(result);
                 }
-                Action::Batch(writes) => self.batch(writes, &mut outcome).await,
+                Action::Batch(writes) => self.slow_start_batch(writes, &mut outcome).await,
             }
             if outcome.failure.is_some() {
                 break;
@@ -176,20 +176,20 @@ impl Executor {
     }
 
     /// One write, then two at once, then four …: a refusal is met by few.
-    async fn batch(&self, mut writes: Vec<Write>, outcome: &mut Outcome) {
+    async fn slow_start_batch(&self, mut writes: Vec<Write>, outcome: &mut Outcome) {
         let mut width = 1;
         while !writes.is_empty() && outcome.failure.is_none() {
             let rest = writes.split_off(width.min(writes.len()));
             for result in join_all(writes.into_iter().map(|write| self.write(write))).await {
-                outcome.take(result);
+                outcome.record(result);
             }
             writes = rest;
             width = (width * 2).min(BATCH_WIDTH_MAX);
         }
     }
 
-    async fn write(&self, mut write: Write) -> Result<Option<Pending>, Failure> {
-        let story = match &mut write {
+    async fn write(&self, mut write: Write) -> Result<Option<Expectation>, Failure> {
+        let events = match &mut write {
             Write::Create { outcome_events, .. } | Write::Delete { outcome_events, .. } => {
                 outcome_events.take()
             }
@@ -207,48 +207,48 @@ impl Executor {
             source: Box::new(source),
         };
         let result = match request {
-            Ok(request) => self.client.request::<Answer>(request).await,
+            Ok(request) => self.client.request::<WriteResponse>(request).await,
             Err(error) => Err(kube::Error::HttpError(error)),
         };
         match result {
-            Ok(answer) => {
+            Ok(response) => {
                 self.metrics.wrote();
-                let name = if answer.metadata.name.is_empty() || answer.kind == "Status" {
+                let name = if response.metadata.name.is_empty() || response.kind == "Status" {
                     write.name()
                 } else {
-                    answer.metadata.name.as_str()
+                    response.metadata.name.as_str()
                 };
-                self.tell(story.as_deref(), None, name);
-                Ok(pending(&write, &answer))
+                self.record_event(events.as_deref(), None, name);
+                Ok(expectation_for(&write, &response))
             }
-            Err(error) if is_moot(&write, &error) => Ok(None),
+            Err(error) if is_ignorable(&write, &error) => Ok(None),
             Err(error) => {
                 let failure = failure(error);
-                self.tell(story.as_deref(), Some(&failure.message()), &failure.name);
+                self.record_event(events.as_deref(), Some(&failure.message()), &failure.name);
                 Err(failure)
             }
         }
     }
 
-    fn tell(&self, story: Option<&OutcomeEvents>, error: Option<&str>, name: &str) {
-        let Some(story) = story else { return };
+    fn record_event(&self, events: Option<&OutcomeEvents>, error: Option<&str>, name: &str) {
+        let Some(events) = events else { return };
         let (kind, (reason, text), rest) = match error {
-            None => (Type::Normal, story.done, name),
-            Some(error) => (Type::Warning, story.failed, error),
+            None => (Type::Normal, events.succeeded, name),
+            Some(error) => (Type::Warning, events.failed, error),
         };
-        self.recorder.event(&story.regarding, kind, reason, &format!("{text}{rest}"));
+        self.recorder.event(&events.regarding, kind, reason, &format!("{text}{rest}"));
     }
 
     /// Waits until the witnesses show every write of `outcome`, or too long.
     pub async fn observed(&self, outcome: &Outcome) {
-        let deadline = Instant::now() + OBSERVE_MAX;
-        for pending in &outcome.pending {
-            let kind = match pending {
-                Pending::Revision { kind, .. } | Pending::Gone { kind, .. } => kind,
+        let deadline = Instant::now() + EXPECTATIONS_TIMEOUT;
+        for expectation in &outcome.expectations {
+            let kind = match expectation {
+                Expectation::Revision { kind, .. } | Expectation::Deleted { kind, .. } => kind,
             };
             let key = (kind.group.to_string(), kind.kind.to_string());
-            let Some(witness) = self.witnesses.get(&key) else { continue };
-            if tokio::time::timeout_at(deadline, seen(&**witness, pending)).await.is_err() {
+            let Some(observer) = self.observers.get(&key) else { continue };
+            if tokio::time::timeout_at(deadline, wait_satisfied(&**observer, expectation)).await.is_err() {
                 tracing::warn!(kind = %kind.kind, "own write not seen by the watch in time");
                 return;
             }
@@ -257,11 +257,11 @@ impl Executor {
 }
 
 impl Outcome {
-    fn take(&mut self, result: Result<Option<Pending>, Failure>) {
+    fn record(&mut self, result: Result<Option<Expectation>, Failure>) {
         match result {
-            Ok(pending) => {
+            Ok(expectation) => {
                 self.written += 1;
-                self.pending.extend(pending);
+                self.expectations.extend(expectation);
             }
             // Of several failures in a batch the first is told.
             Err(failure) => {
@@ -271,26 +271,28 @@ impl Outcome {
     }
 }
 
-async fn seen(witness: &dyn Witness, pending: &Pending) {
-    let mut revision = witness.revision();
+async fn wait_satisfied(observer: &dyn Observer, expectation: &Expectation) {
+    let mut revision = observer.revision();
     loop {
-        let known = *revision.borrow_and_update();
-        let done = match pending {
-            Pending::Revision { revision, .. } => known >= *revision,
-            Pending::Gone { namespace, name, uid, .. } => !witness.holds(namespace, name, uid),
+        let observed = *revision.borrow_and_update();
+        let done = match expectation {
+            Expectation::Revision { revision, .. } => observed >= *revision,
+            Expectation::Deleted { namespace, name, uid, .. } => {
+                !observer.contains_live(namespace, name, uid)
+            }
         };
         if done {
             return;
         }
-        if let Ok(Err(_)) = tokio::time::timeout(OBSERVE_POLL, revision.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(EXPECTATIONS_POLL, revision.changed()).await {
             return;
         }
     }
 }
 
-fn pending(write: &Write, answer: &Answer) -> Option<Pending> {
+fn expectation_for(write: &Write, response: &WriteResponse) -> Option<Expectation> {
     match write {
-        Write::Delete { target, uid, .. } => Some(Pending::Gone {
+        Write::Delete { target, uid, .. } => Some(Expectation::Deleted {
             kind: target.kind.clone(),
             namespace: target.namespace.clone().unwrap_or_default(),
             name: target.name.clone(),
@@ -298,15 +300,15 @@ fn pending(write: &Write, answer: &Answer) -> Option<Pending> {
         }),
         Write::Evict { .. } => None,
         Write::Create { .. } | Write::Update { .. } | Write::Patch { .. } => {
-            let revision = answer.metadata.resource_version.parse().ok()?;
-            Some(Pending::Revision { kind: write.kind().clone(), revision })
+            let revision = response.metadata.resource_version.parse().ok()?;
+            Some(Expectation::Revision { kind: write.kind().clone(), revision })
         }
     }
 }
 
 /// Whether an error means that there is nothing left to do: the object to be deleted is gone (or
 /// another has its name), or the namespace to create in is on its way out.
-fn is_moot(write: &Write, error: &kube::Error) -> bool {
+fn is_ignorable(write: &Write, error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     match write {
         Write::Delete { resource_version, .. } => {
@@ -341,7 +343,7 @@ fn request(write: &Write) -> Result<Request<Vec<u8>>, http::Error> {
         }
         Write::Patch { target, part, patch } => {
             let mut path = target_path(target, part.subresource());
-            let (form, body) = match patch {
+            let (content_type, body) = match patch {
                 Patch::Json(body) => ("application/json-patch+json", body),
                 Patch::Merge(body) => ("application/merge-patch+json", body),
                 Patch::Strategic(body) => ("application/strategic-merge-patch+json", body),
@@ -350,7 +352,7 @@ fn request(write: &Write) -> Result<Request<Vec<u8>>, http::Error> {
                     ("application/apply-patch+yaml", object)
                 }
             };
-            build(Method::PATCH, &path, form, body)
+            build(Method::PATCH, &path, content_type, body)
         }
         Write::Delete { target, uid, resource_version, propagation, grace_s, .. } => {
             let body = delete_options(uid.as_deref(), resource_version.as_deref(), *propagation, *grace_s);
@@ -399,11 +401,16 @@ fn delete_options(
     options
 }
 
-fn build(method: Method, path: &str, form: &str, body: &Value) -> Result<Request<Vec<u8>>, http::Error> {
+fn build(
+    method: Method,
+    path: &str,
+    content_type: &str,
+    body: &Value,
+) -> Result<Request<Vec<u8>>, http::Error> {
     Request::builder()
         .method(method)
         .uri(path)
-        .header(http::header::CONTENT_TYPE, form)
+        .header(http::header::CONTENT_TYPE, content_type)
         .header(http::header::ACCEPT, "application/json")
         .body(body.to_string().into_bytes())
 }

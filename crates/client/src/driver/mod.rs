@@ -90,7 +90,7 @@ pub trait Controller: Send + Sync + 'static {
     fn plan(&self, snapshot: &Self::Snapshot, now: Timestamp) -> Plan;
 
     /// Hears what came of a plan, before the key is let go.
-    fn settled(&self, _key: &Self::Key, _outcome: &Outcome) {}
+    fn on_outcome(&self, _key: &Self::Key, _outcome: &Outcome) {}
 }
 
 /// Runs one [`Controller`].
@@ -134,7 +134,7 @@ impl<C: Controller> Driver<C> {
         self.sources.push(Box::pin(async move {
             loop {
                 jumps.next().await;
-                queue.add_delayed();
+                queue.flush_delayed();
             }
         }));
         self.executor.set_clock(clock.clone());
@@ -165,7 +165,7 @@ impl<C: Controller> Driver<C> {
     /// following its changes.
     #[must_use]
     pub fn reads<K: Object>(mut self, informer: &Informer<K>) -> Self {
-        self.executor.witness(informer);
+        self.executor.track(informer);
         let informer = informer.clone();
         self.synced.push(Box::pin(async move { informer.synced().await }));
         self
@@ -191,7 +191,7 @@ impl<C: Controller> Driver<C> {
 
     /// Follows the informers without working on any key, so that tests see in the queue what a change makes. It ends
     /// with the given tasks.
-    pub async fn follow(self) -> (Queue<C::Key>, JoinSet<()>) {
+    pub async fn run_handlers(self) -> (Queue<C::Key>, JoinSet<()>) {
         join_all(self.synced).await;
         (self.queue, self.sources.into_iter().collect())
     }
@@ -211,7 +211,7 @@ impl<C: Controller> Driver<C> {
         let tasks = DriverTasks {
             name: controller.name(),
             synced,
-            followers: sources,
+            handlers: sources,
             workers: (0..workers).map(|_| worker()).collect(),
             close_queue: Box::new({
                 let queue = queue.clone();
@@ -226,7 +226,7 @@ impl<C: Controller> Driver<C> {
 struct DriverTasks {
     name: &'static str,
     synced: Vec<BoxFuture<'static, ()>>,
-    followers: Vec<BoxFuture<'static, ()>>,
+    handlers: Vec<BoxFuture<'static, ()>>,
     workers: Vec<BoxFuture<'static, ()>>,
     close_queue: Box<dyn FnOnce() + Send>,
 }
@@ -237,18 +237,18 @@ impl DriverTasks {
             () = shutdown.cancelled() => return,
             _ = join_all(self.synced) => {}
         }
-        let mut followers: JoinSet<()> = self.followers.into_iter().collect();
+        let mut handlers: JoinSet<()> = self.handlers.into_iter().collect();
         let mut workers: JoinSet<()> = self.workers.into_iter().collect();
         let died = tokio::select! {
             () = shutdown.cancelled() => None,
-            error = first_panic(&mut followers) => Some(error),
+            error = first_panic(&mut handlers) => Some(error),
             error = first_panic(&mut workers) => Some(error),
         };
         if let Some(error) = died {
             std::panic::resume_unwind(error.into_panic());
         }
         (self.close_queue)();
-        followers.shutdown().await;
+        handlers.shutdown().await;
         while let Some(ended) = workers.join_next().await {
             if let Err(error) = ended {
                 tracing::error!(controller = self.name, %error, "worker died");
@@ -285,7 +285,7 @@ impl<C: Controller> Worker<C> {
             let result = reconciled.unwrap_or_else(|panic| attempt.panicked(&*panic));
             match result.is_done {
                 true => self.queue.forget(&key),
-                false => self.queue.add_failed(key.clone(), self.controller.backoff_max()),
+                false => self.queue.add_rate_limited(key.clone(), self.controller.backoff_max()),
             }
             if let Some(delay) = result.requeue_after {
                 self.queue.add_after(key.clone(), delay);
@@ -299,7 +299,7 @@ impl<C: Controller> Worker<C> {
         let snapshot = match self.controller.snapshot(key).await {
             Ok(Some(snapshot)) => snapshot,
             Ok(None) => return ReconcileResult { is_done: true, requeue_after: None },
-            Err(error) => return attempt.no_snapshot(&error),
+            Err(error) => return attempt.snapshot_failed(&error),
         };
         let now = self.clock.now();
         if self.clock.offset() != offset {
@@ -313,8 +313,8 @@ impl<C: Controller> Worker<C> {
             false => BACKOFF_MIN,
         });
         let outcome = attempt.apply(plan).await;
-        self.controller.settled(key, &outcome);
-        let is_done = attempt.settle(outcome, &self.shutdown).await;
+        self.controller.on_outcome(key, &outcome);
+        let is_done = attempt.finish(outcome, &self.shutdown).await;
         ReconcileResult { is_done, requeue_after }
     }
 }
@@ -331,12 +331,12 @@ struct Attempt<'a> {
     controller: &'static str,
     key: &'a (dyn fmt::Display + Sync),
     executor: &'a Executor,
-    began: Instant,
+    started_at: Instant,
 }
 
 impl<'a> Attempt<'a> {
     fn new(controller: &'static str, key: &'a (dyn fmt::Display + Sync), executor: &'a Executor) -> Self {
-        Self { controller, key, executor, began: Instant::now() }
+        Self { controller, key, executor, started_at: Instant::now() }
     }
 
     fn panicked(&self, panic: &(dyn Any + Send)) -> ReconcileResult {
@@ -348,11 +348,11 @@ impl<'a> Attempt<'a> {
         ReconcileResult { is_done: false, requeue_after: None }
     }
 
-    fn no_snapshot(&self, error: &SnapshotError) -> ReconcileResult {
+    fn snapshot_failed(&self, error: &SnapshotError) -> ReconcileResult {
         let Self { controller, key, .. } = self;
         let error = crate::chain(error);
         tracing::warn!(controller, %key, %error, "no snapshot, trying again");
-        self.executor.metrics().reconciled(self.began.elapsed(), true, false);
+        self.executor.metrics().reconciled(self.started_at.elapsed(), true, false);
         ReconcileResult { is_done: false, requeue_after: None }
     }
 
@@ -365,13 +365,13 @@ impl<'a> Attempt<'a> {
     }
 
     /// Waits until the informers show what was written; whether all of it was.
-    async fn settle(&self, outcome: Outcome, shutdown: &CancellationToken) -> bool {
+    async fn finish(&self, outcome: Outcome, shutdown: &CancellationToken) -> bool {
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = self.executor.observed(&outcome) => {}
         }
         let conflict = outcome.failure.as_ref().is_some_and(Failure::is_conflict);
-        self.executor.metrics().reconciled(self.began.elapsed(), outcome.failure.is_some(), conflict);
+        self.executor.metrics().reconciled(self.started_at.elapsed(), outcome.failure.is_some(), conflict);
         let Some(error) = outcome.failure else { return true };
         let Self { controller, key, .. } = self;
         if conflict {

@@ -25,7 +25,7 @@ struct State<K> {
     ready: VecDeque<K>,
     /// Keys that wait in `ready`, or must be worked on again when they are done.
     dirty: HashSet<K>,
-    working: HashSet<K>,
+    processing: HashSet<K>,
     delayed: BTreeMap<Due, K>,
     due: HashMap<K, Due>,
     failures: HashMap<K, u32>,
@@ -62,7 +62,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         let state = State {
             ready: VecDeque::new(),
             dirty: HashSet::new(),
-            working: HashSet::new(),
+            processing: HashSet::new(),
             delayed: BTreeMap::new(),
             due: HashMap::new(),
             failures: HashMap::new(),
@@ -86,11 +86,11 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         }
         let mut state = self.shared.state.lock();
         let at = Instant::now() + delay;
-        if let Some(&known) = state.due.get(&key) {
-            if known.0 <= at {
+        if let Some(&existing) = state.due.get(&key) {
+            if existing.0 <= at {
                 return;
             }
-            state.delayed.remove(&known);
+            state.delayed.remove(&existing);
         }
         state.sequence += 1;
         let due = (at, state.sequence);
@@ -101,11 +101,11 @@ impl<K: Clone + Eq + Hash> Queue<K> {
     }
 
     /// Adds a key after its back-off: [`BACKOFF_MIN`], doubled with each failure in a row up to `longest`.
-    pub fn add_failed(&self, key: K, longest: Duration) {
+    pub fn add_rate_limited(&self, key: K, backoff_max: Duration) {
         let delay = {
             let mut state = self.shared.state.lock();
             let failures = state.failures.entry(key.clone()).or_insert(0);
-            let delay = backoff(*failures).min(longest);
+            let delay = backoff(*failures).min(backoff_max);
             *failures = failures.saturating_add(1);
             delay
         };
@@ -113,9 +113,9 @@ impl<K: Clone + Eq + Hash> Queue<K> {
     }
 
     /// Adds every key that is delayed, or is being worked on and may be about to be: the clock has jumped.
-    pub fn add_delayed(&self) {
+    pub fn flush_delayed(&self) {
         let mut state = self.shared.state.lock();
-        let keys: Vec<K> = state.delayed.values().chain(&state.working).cloned().collect();
+        let keys: Vec<K> = state.delayed.values().chain(&state.processing).cloned().collect();
         keys.into_iter().for_each(|key| state.add(key));
         drop(state);
         self.shared.wake.notify_one();
@@ -160,13 +160,13 @@ impl<K: Clone + Eq + Hash> Queue<K> {
     /// Ends the work on a key; if it was added meanwhile it is ready again.
     pub fn done(&self, key: &K) {
         let mut state = self.shared.state.lock();
-        state.working.remove(key);
-        let again = state.dirty.contains(key);
-        if again {
+        state.processing.remove(key);
+        let requeue = state.dirty.contains(key);
+        if requeue {
             state.ready.push_back(key.clone());
         }
         drop(state);
-        if again {
+        if requeue {
             self.shared.wake.notify_one();
         }
     }
@@ -187,7 +187,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
 
 impl<K: Clone + Eq + Hash> State<K> {
     fn add(&mut self, key: K) {
-        if !self.dirty.insert(key.clone()) || self.working.contains(&key) {
+        if !self.dirty.insert(key.clone()) || self.processing.contains(&key) {
             return;
         }
         self.ready.push_back(key);
@@ -196,7 +196,7 @@ impl<K: Clone + Eq + Hash> State<K> {
     fn take(&mut self) -> Option<K> {
         let key = self.ready.pop_front()?;
         self.dirty.remove(&key);
-        self.working.insert(key.clone());
+        self.processing.insert(key.clone());
         Some(key)
     }
 
@@ -254,14 +254,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pauses_are_as_short_as_a_controller_wants_them() {
-        let (queue, longest) = (Queue::new(), Duration::from_secs(1));
+        let (queue, backoff_max) = (Queue::new(), Duration::from_secs(1));
         let start = Instant::now();
         for _ in 0..30 {
-            queue.add_failed("a", longest);
+            queue.add_rate_limited("a", backoff_max);
             assert_eq!(queue.next().await, Some("a"));
             queue.done(&"a");
         }
-        assert!(start.elapsed() < longest * 30);
+        assert!(start.elapsed() < backoff_max * 30);
     }
 
     #[test]

@@ -111,12 +111,12 @@ async fn a_panic_over_one_object_leaves_the_others_served() {
 #[tokio::test(start_paused = true)]
 async fn a_refused_write_is_tried_again() {
     let api = FakeApi::default();
-    api.silence("controller", true);
+    api.set_unavailable("controller", true);
     api.put("configmaps", map("a"));
     let (stop, metrics) = run(&api);
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(metrics.reconciles() > 2 && metrics.writes() == 0);
-    api.silence("controller", false);
+    api.set_unavailable("controller", false);
     copies(&api, "a", 1).await;
     stop.cancel();
 }

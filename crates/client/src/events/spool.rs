@@ -9,14 +9,14 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use super::Note;
+use super::PendingEvent;
 
 /// Notes that are kept; beyond it the oldest is dropped. The file has twice as many at most, some 3 MB.
-const NOTES_MAX: usize = 1000;
+const EVENTS_MAX: usize = 1000;
 
 pub(super) struct Spool {
     path: PathBuf,
-    notes: VecDeque<Note>,
+    events: VecDeque<PendingEvent>,
     /// Lines in the file.
     lines: usize,
 }
@@ -25,7 +25,7 @@ impl Spool {
     /// With what an earlier run has left. A line that a loss of power has cut is skipped.
     pub(super) fn open(path: PathBuf) -> Self {
         let bytes = fs::read(&path).unwrap_or_default();
-        let mut spool = Self { path, notes: VecDeque::new(), lines: 0 };
+        let mut spool = Self { path, events: VecDeque::new(), lines: 0 };
         for note in bytes.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()) {
             spool.insert(note);
             spool.lines += 1;
@@ -34,16 +34,16 @@ impl Spool {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.notes.is_empty()
+        self.events.is_empty()
     }
 
-    pub(super) fn oldest(&self) -> Option<&Note> {
-        self.notes.front()
+    pub(super) fn oldest(&self) -> Option<&PendingEvent> {
+        self.events.front()
     }
 
     pub(super) fn remove_oldest(&mut self) {
-        self.notes.pop_front();
-        if self.notes.is_empty() {
+        self.events.pop_front();
+        if self.events.is_empty() {
             // If it stays, its events are offered once more.
             let _ = fs::remove_file(&self.path);
             self.lines = 0;
@@ -51,11 +51,11 @@ impl Spool {
     }
 
     /// Adds a note; whether another had to go for it.
-    pub(super) fn push(&mut self, note: Note) -> bool {
+    pub(super) fn push(&mut self, note: PendingEvent) -> bool {
         let mut saved = append(&self.path, [&note]);
         self.lines += 1;
         let has_dropped = self.insert(note);
-        if self.lines >= 2 * NOTES_MAX {
+        if self.lines >= 2 * EVENTS_MAX {
             saved = self.rewrite();
         }
         if let Err(error) = saved {
@@ -64,19 +64,19 @@ impl Spool {
         has_dropped
     }
 
-    fn insert(&mut self, note: Note) -> bool {
-        let at = self.notes.partition_point(|known| known.at <= note.at);
-        self.notes.insert(at, note);
-        self.notes.len() > NOTES_MAX && self.notes.pop_front().is_some()
+    fn insert(&mut self, note: PendingEvent) -> bool {
+        let at = self.events.partition_point(|known| known.at <= note.at);
+        self.events.insert(at, note);
+        self.events.len() > EVENTS_MAX && self.events.pop_front().is_some()
     }
 
     fn rewrite(&mut self) -> io::Result<()> {
-        let fresh = self.path.with_extension("new");
+        let temp_path = self.path.with_extension("new");
         // It is there only after a crash.
-        let _ = fs::remove_file(&fresh);
-        append(&fresh, &self.notes)?;
-        self.lines = self.notes.len();
-        fs::rename(fresh, &self.path)
+        let _ = fs::remove_file(&temp_path);
+        append(&temp_path, &self.events)?;
+        self.lines = self.events.len();
+        fs::rename(temp_path, &self.path)
     }
 }
 
@@ -95,9 +95,9 @@ pub(super) mod nanoseconds {
     }
 }
 
-fn append<'a>(path: &Path, notes: impl IntoIterator<Item = &'a Note>) -> io::Result<()> {
+fn append<'a>(path: &Path, events: impl IntoIterator<Item = &'a PendingEvent>) -> io::Result<()> {
     let mut lines = Vec::new();
-    for note in notes {
+    for note in events {
         // In front, so that a line which was cut does not spoil the next.
         lines.push(b'\n');
         serde_json::to_writer(&mut lines, note)?;
@@ -110,8 +110,8 @@ mod tests {
     use super::*;
     use crate::events::Type;
 
-    fn note(second: usize) -> Note {
-        Note {
+    fn note(second: usize) -> PendingEvent {
+        PendingEvent {
             regarding: Default::default(),
             kind: Type::Normal,
             reason: second.to_string(),
@@ -128,11 +128,11 @@ mod tests {
         fs::write(&path, "{\"cut").unwrap();
         let mut spool = Spool::open(path.clone());
         // Pairs in the wrong order, as when warnings overtake others.
-        (0..3 * NOTES_MAX + 10).for_each(|second| _ = spool.push(note(second ^ 1)));
-        assert!(fs::read_to_string(&path).unwrap().lines().count() <= 2 * NOTES_MAX);
+        (0..3 * EVENTS_MAX + 10).for_each(|second| _ = spool.push(note(second ^ 1)));
+        assert!(fs::read_to_string(&path).unwrap().lines().count() <= 2 * EVENTS_MAX);
 
         let mut spool = Spool::open(path.clone());
-        for second in 2 * NOTES_MAX + 10..3 * NOTES_MAX + 10 {
+        for second in 2 * EVENTS_MAX + 10..3 * EVENTS_MAX + 10 {
             assert_eq!(spool.oldest().unwrap().reason, second.to_string());
             spool.remove_oldest();
         }

@@ -174,7 +174,7 @@ impl Informers {
 pub struct Informer<K: Object> {
     store: Arc<Store>,
     resource: Arc<ApiResource>,
-    shown: Filter<K>,
+    filter: Filter<K>,
     /// The index and its bucket, outside of which nothing is shown.
     partition: Option<(&'static str, Arc<str>)>,
 }
@@ -184,7 +184,7 @@ impl<K: Object> Clone for Informer<K> {
         Informer {
             store: Arc::clone(&self.store),
             resource: Arc::clone(&self.resource),
-            shown: Arc::clone(&self.shown),
+            filter: Arc::clone(&self.filter),
             partition: self.partition.clone(),
         }
     }
@@ -194,7 +194,7 @@ impl<K: Object> Informer<K> {
     /// An informer of a kind that is known only at run time. It is not shared, and ends with `shutdown`. Must be called
     /// inside a tokio runtime.
     #[must_use]
-    pub fn of_resource(client: &kube::Client, resource: ApiResource, shutdown: CancellationToken) -> Self {
+    pub fn for_resource(client: &kube::Client, resource: ApiResource, shutdown: CancellationToken) -> Self {
         Self::start(client, resource, Selection::default(), shutdown)
     }
 
@@ -207,16 +207,16 @@ impl<K: Object> Informer<K> {
         let resource = Arc::new(resource);
         let store = Arc::new(Store::new(decode::<K>));
         spawn_reflector(client, selection, Arc::clone(&store), Arc::clone(&resource), shutdown);
-        Informer { store, resource, shown: Arc::new(|_: &K| true), partition: None }
+        Informer { store, resource, filter: Arc::new(|_: &K| true), partition: None }
     }
 
     /// The same informer for somebody who is to see some of its objects only: those that `is_shown`
     /// accepts. One that changes so that it is accepted is added for them, and the other way round deleted.
     #[must_use]
-    pub fn only(self, is_shown: impl Fn(&K) -> bool + Send + Sync + 'static) -> Self {
-        let before = self.shown;
-        let shown = Arc::new(move |object: &K| before(object) && is_shown(object));
-        Informer { shown, ..self }
+    pub fn filtered(self, predicate: impl Fn(&K) -> bool + Send + Sync + 'static) -> Self {
+        let before = self.filter;
+        let filter = Arc::new(move |object: &K| before(object) && predicate(object));
+        Informer { filter, ..self }
     }
 
     /// As [`Self::only`], for the objects whose `key` is `value`. Listing and following them costs nothing for
@@ -226,7 +226,7 @@ impl<K: Object> Informer<K> {
         self.add_index(index, move |object| key(object).map(str::to_owned).into_iter().collect());
         let value: Arc<str> = value.into();
         let partition = Some((index, Arc::clone(&value)));
-        Informer { partition, ..self.only(move |object| key(object) == Some(&*value)) }
+        Informer { partition, ..self.filtered(move |object| key(object) == Some(&*value)) }
     }
 
     /// Waits until the store holds everything that existed when the informer started (or until
@@ -244,7 +244,7 @@ impl<K: Object> Informer<K> {
     /// The object with this name.
     #[must_use]
     pub fn get(&self, namespace: Option<&str>, name: &str) -> Option<Arc<K>> {
-        typed(self.store.get(namespace.unwrap_or_default(), name)?, &self.shown)
+        typed(self.store.get(namespace.unwrap_or_default(), name)?, &self.filter)
     }
 
     /// The object with this key.
@@ -307,7 +307,7 @@ impl<K: Object> Informer<K> {
             Some((index, bucket)) => self.store.subscribe_to(index, bucket),
             None => self.store.subscribe(),
         };
-        Subscription::new(pending, Arc::clone(&self.shown))
+        Subscription::new(pending, Arc::clone(&self.filter))
     }
 
     /// The greatest resourceVersion the store has taken in, as a number; servers that speak
@@ -324,8 +324,8 @@ impl<K: Object> Informer<K> {
         &self.resource
     }
 
-    fn all_typed(&self, held: Vec<store::ErasedObject>) -> Vec<Arc<K>> {
-        held.into_iter().filter_map(|held| typed(held, &self.shown)).collect()
+    fn all_typed(&self, erased: Vec<store::ErasedObject>) -> Vec<Arc<K>> {
+        erased.into_iter().filter_map(|erased| typed(erased, &self.filter)).collect()
     }
 }
 
@@ -344,11 +344,11 @@ fn spawn_reflector(
         Some(namespace) => Api::namespaced_with(client.clone(), namespace, &*resource),
         None => Api::all_with(client.clone(), &*resource),
     };
-    tokio::spawn(follow(api, config, store, resource, shutdown));
+    tokio::spawn(run_reflector(api, config, store, resource, shutdown));
 }
 
 /// Feeds `store` from the API until shutdown.
-async fn follow(
+async fn run_reflector(
     api: Api<RawObject>,
     config: watcher::Config,
     store: Arc<Store>,
@@ -357,7 +357,7 @@ async fn follow(
 ) {
     let plural = &resource.plural;
     let mut events = std::pin::pin!(watcher(api, config));
-    let mut pause = WATCH_RETRY_MIN;
+    let mut backoff = WATCH_RETRY_MIN;
     loop {
         let event = tokio::select! {
             () = shutdown.cancelled() => break,
@@ -368,19 +368,19 @@ async fn follow(
                 // A list that has begun proves nothing: if it breaks off each time, every try costs
                 // the server the whole of it again.
                 if !matches!(event, watcher::Event::Init | watcher::Event::InitApply(_)) {
-                    pause = WATCH_RETRY_MIN;
+                    backoff = WATCH_RETRY_MIN;
                 }
-                if let Err(error) = store.take(event) {
+                if let Err(error) = store.handle_event(event) {
                     tracing::warn!(%plural, %error, "an object cannot be read and is left out");
                 }
             }
             Some(Err(error)) => {
-                tracing::debug!(%plural, %error, ?pause, "watch failed, trying again");
+                tracing::debug!(%plural, %error, pause = ?backoff, "watch failed, trying again");
                 tokio::select! {
                     () = shutdown.cancelled() => break,
-                    () = tokio::time::sleep(pause) => {}
+                    () = tokio::time::sleep(backoff) => {}
                 }
-                pause = (pause * 2).min(WATCH_RETRY_MAX);
+                backoff = (backoff * 2).min(WATCH_RETRY_MAX);
             }
             None => break,
         }

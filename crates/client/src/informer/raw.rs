@@ -34,13 +34,13 @@ pub(super) type RawObject = WatchedObject<String>;
 pub type OwnershipMetadata = WatchedObject<()>;
 
 #[derive(Deserialize)]
-struct Head {
-    metadata: Relations,
+struct MetadataOnly {
+    metadata: OwnershipFields,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Relations {
+struct OwnershipFields {
     name: Option<String>,
     namespace: Option<String>,
     uid: Option<String>,
@@ -56,14 +56,14 @@ impl<'de> Deserialize<'de> for RawObject {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut object =
             WatchedObject { metadata: ObjectMeta::default(), rest: String::with_capacity(OBJECT_BYTES) };
-        Copying { object: &mut object, in_metadata: false }.deserialize(deserializer)?;
+        CopyVisitor { object: &mut object, in_metadata: false }.deserialize(deserializer)?;
         Ok(object)
     }
 }
 
 impl<'de> Deserialize<'de> for OwnershipMetadata {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Head { metadata } = Head::deserialize(deserializer)?;
+        let MetadataOnly { metadata } = MetadataOnly::deserialize(deserializer)?;
         let metadata = ObjectMeta {
             name: metadata.name,
             namespace: metadata.namespace,
@@ -80,12 +80,12 @@ impl<'de> Deserialize<'de> for OwnershipMetadata {
 
 /// Copies the fields of an object, or of its metadata, as they come, and notes which object it is: all
 /// in the one pass that a watch event takes anyway.
-struct Copying<'o> {
+struct CopyVisitor<'o> {
     object: &'o mut RawObject,
     in_metadata: bool,
 }
 
-impl<'de> DeserializeSeed<'de> for Copying<'_> {
+impl<'de> DeserializeSeed<'de> for CopyVisitor<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -93,7 +93,7 @@ impl<'de> DeserializeSeed<'de> for Copying<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Copying<'_> {
+impl<'de> Visitor<'de> for CopyVisitor<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,7 +101,7 @@ impl<'de> Visitor<'de> for Copying<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let Copying { object, in_metadata } = self;
+        let CopyVisitor { object, in_metadata } = self;
         object.rest.push('{');
         while let Some(key) = map.next_key::<&RawValue>()? {
             let name = key.get().trim_matches('"');
@@ -115,13 +115,13 @@ impl<'de> Visitor<'de> for Copying<'_> {
             object.rest.push_str(key.get());
             object.rest.push(':');
             if !in_metadata && name == "metadata" {
-                map.next_value_seed(Copying { object: &mut *object, in_metadata: true })?;
+                map.next_value_seed(CopyVisitor { object: &mut *object, in_metadata: true })?;
                 continue;
             }
             let value = map.next_value::<&RawValue>()?.get();
             object.rest.push_str(value);
             if in_metadata {
-                note(&mut object.metadata, name, value).map_err(A::Error::custom)?;
+                set_identity_field(&mut object.metadata, name, value).map_err(A::Error::custom)?;
             }
         }
         object.rest.push('}');
@@ -130,7 +130,7 @@ impl<'de> Visitor<'de> for Copying<'_> {
 }
 
 /// Takes note of a field if it says which object it is of.
-fn note(metadata: &mut ObjectMeta, name: &str, value: &str) -> Result<(), serde_json::Error> {
+fn set_identity_field(metadata: &mut ObjectMeta, name: &str, value: &str) -> Result<(), serde_json::Error> {
     let field = match name {
         "name" => &mut metadata.name,
         "namespace" => &mut metadata.namespace,

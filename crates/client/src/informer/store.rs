@@ -23,7 +23,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::raw::RawObject;
-use super::subscription::Pending;
+use super::subscription::DeltaQueue;
 use super::{Object, ObjectKey};
 
 /// An object whose type only its [`Informer`](super::Informer) knows.
@@ -44,9 +44,9 @@ impl<K: Object> AnyObject for K {
 pub(super) type Filter<K> = Arc<dyn Fn(&K) -> bool + Send + Sync>;
 
 /// The object as what it is, if it is shown. That it is no `K` does not happen in an informer of `K`.
-pub(super) fn typed<K: Object>(held: ErasedObject, shown: &Filter<K>) -> Option<Arc<K>> {
-    let any: Arc<dyn Any + Send + Sync> = held;
-    any.downcast::<K>().ok().filter(|object| shown(object))
+pub(super) fn typed<K: Object>(erased: ErasedObject, filter: &Filter<K>) -> Option<Arc<K>> {
+    let any: Arc<dyn Any + Send + Sync> = erased;
+    any.downcast::<K>().ok().filter(|object| filter(object))
 }
 
 /// Reads an object.
@@ -101,20 +101,20 @@ struct Index {
     keys: IndexKeys,
     buckets: HashMap<String, BTreeMap<ObjectKey, ErasedObject>>,
     /// Those who follow one bucket only, and cost nothing when another one changes.
-    followers: HashMap<String, Vec<Weak<Pending>>>,
+    subscribers: HashMap<String, Vec<Weak<DeltaQueue>>>,
 }
 
 impl Index {
-    fn tell(&mut self, key: &Arc<ObjectKey>, old: Option<&ErasedObject>, new: Option<&ErasedObject>) {
-        if self.followers.is_empty() {
+    fn notify(&mut self, key: &Arc<ObjectKey>, old: Option<&ErasedObject>, new: Option<&ErasedObject>) {
+        if self.subscribers.is_empty() {
             return;
         }
         let mut buckets: Vec<String> = old.into_iter().chain(new).flat_map(|it| (self.keys)(&**it)).collect();
         buckets.sort_unstable();
         buckets.dedup();
         for bucket in buckets {
-            if let Some(followers) = self.followers.get_mut(&bucket) {
-                tell(followers, key, old, new);
+            if let Some(subscribers) = self.subscribers.get_mut(&bucket) {
+                notify_subscribers(subscribers, key, old, new);
             }
         }
     }
@@ -140,7 +140,7 @@ impl Index {
 struct State {
     objects: BTreeMap<String, BTreeMap<String, ErasedObject>>,
     indexes: Vec<Index>,
-    followers: Vec<Weak<Pending>>,
+    subscribers: Vec<Weak<DeltaQueue>>,
     /// The keys named by the list in progress; what it does not name is deleted at its end.
     listed: HashSet<ObjectKey>,
     closed: bool,
@@ -160,7 +160,7 @@ impl Store {
         let state = State {
             objects: BTreeMap::new(),
             indexes: Vec::new(),
-            followers: Vec::new(),
+            subscribers: Vec::new(),
             listed: HashSet::new(),
             closed: false,
         };
@@ -173,7 +173,7 @@ impl Store {
     }
 
     /// Applies one event of the watch. An object that cannot be read is left as it was known.
-    pub(super) fn take(&self, event: Event<RawObject>) -> Result<(), serde_json::Error> {
+    pub(super) fn handle_event(&self, event: Event<RawObject>) -> Result<(), serde_json::Error> {
         match event {
             Event::Init => self.state.write().listed.clear(),
             Event::InitApply(object) => self.apply(&object, true)?,
@@ -195,7 +195,7 @@ impl Store {
         if listed {
             self.state.write().listed.insert(key.clone());
         }
-        if !self.knows(&key, &raw.metadata) {
+        if !self.has_version(&key, &raw.metadata) {
             let object =
                 (self.decode)(&raw.rest).or_else(|_| (self.decode)(&with_transition_times(&raw.rest)?))?;
             self.state.write().put(key, object);
@@ -205,7 +205,7 @@ impl Store {
     }
 
     /// Whether this very version is stored.
-    fn knows(&self, key: &ObjectKey, meta: &ObjectMeta) -> bool {
+    fn has_version(&self, key: &ObjectKey, meta: &ObjectMeta) -> bool {
         self.get(&key.namespace, &key.name).is_some_and(|stored| {
             let stored = stored.metadata();
             stored.uid == meta.uid
@@ -236,11 +236,11 @@ impl Store {
     pub(super) fn close(&self) {
         let mut state = self.state.write();
         state.closed = true;
-        let State { followers, indexes, .. } = &mut *state;
-        let of_buckets =
-            indexes.iter_mut().flat_map(|index| index.followers.drain()).flat_map(|(_, all)| all);
-        for follower in followers.drain(..).chain(of_buckets).filter_map(|weak| weak.upgrade()) {
-            follower.close();
+        let State { subscribers, indexes, .. } = &mut *state;
+        let per_bucket =
+            indexes.iter_mut().flat_map(|index| index.subscribers.drain()).flat_map(|(_, all)| all);
+        for subscriber in subscribers.drain(..).chain(per_bucket).filter_map(|weak| weak.upgrade()) {
+            subscriber.close();
         }
         self.synced.send_replace(true);
     }
@@ -283,7 +283,7 @@ impl Store {
         if state.indexes.iter().any(|index| index.name == name) {
             return;
         }
-        let mut index = Index { name, keys, buckets: HashMap::new(), followers: HashMap::new() };
+        let mut index = Index { name, keys, buckets: HashMap::new(), subscribers: HashMap::new() };
         for (namespace, objects) in &state.objects {
             for (name, object) in objects {
                 index.insert(&ObjectKey::new(namespace, name), object);
@@ -301,8 +301,8 @@ impl Store {
             .unwrap_or_default()
     }
 
-    pub(super) fn subscribe(&self) -> Arc<Pending> {
-        let pending = Arc::new(Pending::new());
+    pub(super) fn subscribe(&self) -> Arc<DeltaQueue> {
+        let pending = Arc::new(DeltaQueue::new());
         let mut state = self.state.write();
         for (namespace, objects) in &state.objects {
             for (name, object) in objects {
@@ -312,14 +312,14 @@ impl Store {
         if state.closed {
             pending.close();
         } else {
-            state.followers.push(Arc::downgrade(&pending));
+            state.subscribers.push(Arc::downgrade(&pending));
         }
         pending
     }
 
     /// As [`Self::subscribe`], for the objects that are or were in one bucket of an index.
-    pub(super) fn subscribe_to(&self, index: &str, bucket: &str) -> Arc<Pending> {
-        let pending = Arc::new(Pending::new());
+    pub(super) fn subscribe_to(&self, index: &str, bucket: &str) -> Arc<DeltaQueue> {
+        let pending = Arc::new(DeltaQueue::new());
         let mut state = self.state.write();
         if state.closed {
             pending.close();
@@ -328,7 +328,7 @@ impl Store {
         for (key, object) in index.buckets.get(bucket).into_iter().flatten() {
             pending.push(Arc::new(key.clone()), None, Some(Arc::clone(object)));
         }
-        index.followers.entry(bucket.to_owned()).or_default().push(Arc::downgrade(&pending));
+        index.subscribers.entry(bucket.to_owned()).or_default().push(Arc::downgrade(&pending));
         pending
     }
 }
@@ -349,7 +349,7 @@ impl State {
             }
             index.insert(&key, &object);
         }
-        self.tell(&key, old.as_ref(), Some(&object));
+        self.notify(&key, old.as_ref(), Some(&object));
     }
 
     fn remove(&mut self, key: &ObjectKey) {
@@ -361,26 +361,26 @@ impl State {
         for index in &mut self.indexes {
             index.remove(key, &old);
         }
-        self.tell(key, Some(&old), None);
+        self.notify(key, Some(&old), None);
     }
 
-    fn tell(&mut self, key: &ObjectKey, old: Option<&ErasedObject>, new: Option<&ErasedObject>) {
+    fn notify(&mut self, key: &ObjectKey, old: Option<&ErasedObject>, new: Option<&ErasedObject>) {
         let key = Arc::new(key.clone());
-        tell(&mut self.followers, &key, old, new);
-        self.indexes.iter_mut().for_each(|index| index.tell(&key, old, new));
+        notify_subscribers(&mut self.subscribers, &key, old, new);
+        self.indexes.iter_mut().for_each(|index| index.notify(&key, old, new));
     }
 }
 
 /// Hands a change to followers, and forgets those that are gone.
-fn tell(
-    followers: &mut Vec<Weak<Pending>>,
+fn notify_subscribers(
+    subscribers: &mut Vec<Weak<DeltaQueue>>,
     key: &Arc<ObjectKey>,
     old: Option<&ErasedObject>,
     new: Option<&ErasedObject>,
 ) {
-    followers.retain(|weak| {
-        let Some(follower) = weak.upgrade() else { return false };
-        follower.push(Arc::clone(key), old.cloned(), new.cloned());
+    subscribers.retain(|weak| {
+        let Some(subscriber) = weak.upgrade() else { return false };
+        subscriber.push(Arc::clone(key), old.cloned(), new.cloned());
         true
     });
 }
@@ -412,7 +412,7 @@ mod tests {
             Event::Apply(object) => Event::Apply(raw(object)),
             Event::Delete(object) => Event::Delete(raw(object)),
         };
-        store.take(event).unwrap();
+        store.handle_event(event).unwrap();
     }
 
     fn object(name: &str, revision: u64) -> ConfigMap {

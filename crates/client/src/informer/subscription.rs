@@ -48,7 +48,7 @@ impl<K> Change<K> {
     }
 }
 
-struct Step {
+struct Delta {
     /// What the follower was last told.
     old: Option<ErasedObject>,
     /// What is stored now.
@@ -57,30 +57,30 @@ struct Step {
 
 struct State {
     order: VecDeque<Arc<ObjectKey>>,
-    steps: HashMap<Arc<ObjectKey>, Step>,
+    deltas: HashMap<Arc<ObjectKey>, Delta>,
     closed: bool,
 }
 
 /// The shared half of a subscription.
-pub(super) struct Pending {
+pub(super) struct DeltaQueue {
     state: Mutex<State>,
     wake: Notify,
 }
 
-impl Pending {
+impl DeltaQueue {
     pub(super) fn new() -> Self {
-        let state = State { order: VecDeque::new(), steps: HashMap::new(), closed: false };
-        Pending { state: Mutex::new(state), wake: Notify::new() }
+        let state = State { order: VecDeque::new(), deltas: HashMap::new(), closed: false };
+        DeltaQueue { state: Mutex::new(state), wake: Notify::new() }
     }
 
     pub(super) fn push(&self, key: Arc<ObjectKey>, old: Option<ErasedObject>, new: Option<ErasedObject>) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        match state.steps.entry(key) {
+        match state.deltas.entry(key) {
             Entry::Occupied(mut known) => known.get_mut().new = new,
             Entry::Vacant(free) => {
                 state.order.push_back(Arc::clone(free.key()));
-                free.insert(Step { old, new });
+                free.insert(Delta { old, new });
             }
         }
         drop(guard);
@@ -96,13 +96,13 @@ impl Pending {
     fn pop(&self) -> Result<(Option<ErasedObject>, Option<ErasedObject>), bool> {
         let mut state = self.state.lock();
         while let Some(key) = state.order.pop_front() {
-            let Some(step) = state.steps.remove(&key) else { continue };
-            match (step.old, step.new) {
+            let Some(delta) = state.deltas.remove(&key) else { continue };
+            match (delta.old, delta.new) {
                 (None, None) => {}
                 // Another object of the same name: the old one is gone first.
                 (Some(old), Some(new)) if old.metadata().uid != new.metadata().uid => {
                     state.order.push_front(key.clone());
-                    state.steps.insert(key, Step { old: None, new: Some(new) });
+                    state.deltas.insert(key, Delta { old: None, new: Some(new) });
                     return Ok((Some(old), None));
                 }
                 change => return Ok(change),
@@ -114,20 +114,20 @@ impl Pending {
 
 /// The changes of an informer, each object's coalesced until taken. Dropping it unsubscribes.
 pub struct Subscription<K: Object> {
-    pending: Arc<Pending>,
-    shown: Filter<K>,
+    pending: Arc<DeltaQueue>,
+    filter: Filter<K>,
 }
 
 impl<K: Object> Subscription<K> {
-    pub(super) fn new(pending: Arc<Pending>, shown: Filter<K>) -> Self {
-        Subscription { pending, shown }
+    pub(super) fn new(pending: Arc<DeltaQueue>, filter: Filter<K>) -> Self {
+        Subscription { pending, filter }
     }
 
     /// The next change, or whether the informer has ended.
     fn pop(&self) -> Result<Change<K>, bool> {
         loop {
             let (old, new) = self.pending.pop()?;
-            let seen = |held: Option<ErasedObject>| typed(held?, &self.shown);
+            let seen = |erased: Option<ErasedObject>| typed(erased?, &self.filter);
             match (seen(old), seen(new)) {
                 (Some(old), Some(new)) => return Ok(Change::Updated { old, new }),
                 (Some(old), None) => return Ok(Change::Deleted(old)),

@@ -70,7 +70,7 @@ async fn who_is_to_see_some_objects_hears_of_no_other() {
     api.put("configmaps", map("b", json!({ "is": "shown" })));
     let stop = CancellationToken::new();
     let all = Informers::new(api.client("informers"), stop.clone()).get::<ConfigMap>();
-    let some = all.clone().only(|map| map.data.iter().flatten().any(|(key, _)| key == "is"));
+    let some = all.clone().filtered(|map| map.data.iter().flatten().any(|(key, _)| key == "is"));
     some.synced().await;
     assert_eq!((all.len(), some.len()), (2, 1));
     assert!(some.get(Some("default"), "a").is_none() && some.get(Some("default"), "b").is_some());

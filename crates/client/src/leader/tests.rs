@@ -10,10 +10,10 @@ use super::*;
 
 /// What happened, in order.
 #[derive(Clone, Default)]
-struct Diary(Arc<Mutex<Vec<String>>>);
+struct EventLog(Arc<Mutex<Vec<String>>>);
 
-impl Diary {
-    fn note(&self, what: String) {
+impl EventLog {
+    fn push(&self, what: String) {
         self.0.lock().push(what);
     }
 
@@ -27,64 +27,64 @@ impl Diary {
 }
 
 /// Starts a candidate that stands until told to stop.
-fn stand(api: &FakeApi, who: &'static str, diary: &Diary) -> CancellationToken {
-    let client = api.client(who);
-    let (stop, diary) = (CancellationToken::new(), diary.clone());
-    let told = stop.clone();
+fn spawn_candidate(api: &FakeApi, identity: &'static str, log: &EventLog) -> CancellationToken {
+    let client = api.client(identity);
+    let (stop, log) = (CancellationToken::new(), log.clone());
+    let shutdown = stop.clone();
     tokio::spawn(async move {
-        let mut elector = Elector::new(client, "default", "lease", who, Durations::default());
+        let mut elector = Elector::new(client, "default", "lease", identity, Durations::default());
         let work = |stop: CancellationToken| {
-            let diary = diary.clone();
+            let log = log.clone();
             async move {
-                diary.note(format!("{who} leads"));
+                log.push(format!("{identity} leads"));
                 stop.cancelled().await;
-                diary.note(format!("{who} ends"));
+                log.push(format!("{identity} ends"));
                 Ok::<_, Error>(())
             }
         };
-        elector.run_always(told, work).await
+        elector.run_always(shutdown, work).await
     });
     stop
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_leads_at_a_time_and_a_clean_end_hands_over() {
-    let (api, diary) = (FakeApi::default(), Diary::default());
-    let first = stand(&api, "a", &diary);
-    diary.has(&["a leads"]).await;
-    let _second = stand(&api, "b", &diary);
+    let (api, log) = (FakeApi::default(), EventLog::default());
+    let first = spawn_candidate(&api, "a", &log);
+    log.has(&["a leads"]).await;
+    let _second = spawn_candidate(&api, "b", &log);
     // Longer than any lease: a leader that renews stays.
     tokio::time::sleep(Duration::from_secs(60)).await;
-    diary.has(&["a leads"]).await;
-    let began = Instant::now();
+    log.has(&["a leads"]).await;
+    let started_at = Instant::now();
     first.cancel();
-    diary.has(&["a leads", "a ends", "b leads"]).await;
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    log.has(&["a leads", "a ends", "b leads"]).await;
+    assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn who_cannot_renew_ends_before_another_begins_and_stands_again() {
-    let (api, diary) = (FakeApi::default(), Diary::default());
-    let _first = stand(&api, "a", &diary);
-    diary.has(&["a leads"]).await;
-    let second = stand(&api, "b", &diary);
-    api.silence("a", true);
-    diary.has(&["a leads", "a ends", "b leads"]).await;
-    api.silence("a", false);
+    let (api, log) = (FakeApi::default(), EventLog::default());
+    let _first = spawn_candidate(&api, "a", &log);
+    log.has(&["a leads"]).await;
+    let second = spawn_candidate(&api, "b", &log);
+    api.set_unavailable("a", true);
+    log.has(&["a leads", "a ends", "b leads"]).await;
+    api.set_unavailable("a", false);
     second.cancel();
-    diary.has(&["a leads", "a ends", "b leads", "b ends", "a leads"]).await;
+    log.has(&["a leads", "a ends", "b leads", "b ends", "a leads"]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_api_that_is_away_for_a_while_ends_a_term_not_the_candidate() {
-    let (api, diary) = (FakeApi::default(), Diary::default());
-    let _only = stand(&api, "a", &diary);
-    diary.has(&["a leads"]).await;
-    api.silence("a", true);
-    diary.has(&["a leads", "a ends"]).await;
+    let (api, log) = (FakeApi::default(), EventLog::default());
+    let _only = spawn_candidate(&api, "a", &log);
+    log.has(&["a leads"]).await;
+    api.set_unavailable("a", true);
+    log.has(&["a leads", "a ends"]).await;
     tokio::time::sleep(Duration::from_secs(300)).await;
-    api.silence("a", false);
-    diary.has(&["a leads", "a ends", "a leads"]).await;
+    api.set_unavailable("a", false);
+    log.has(&["a leads", "a ends", "a leads"]).await;
 }
 
 #[tokio::test(start_paused = true)]

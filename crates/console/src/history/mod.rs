@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::api::ApiServer;
-use crate::wire::{self, Answer};
+use crate::wire::{self, HandlerResult};
 pub use prometheus::Prometheus;
 use ring::Ring;
 use sampler::Sampler;
@@ -61,12 +61,12 @@ impl History {
     }
 
     /// Streams what the request asks for and the user may see.
-    pub(crate) async fn answer(
+    pub(crate) async fn serve(
         self: &Arc<Self>,
         api: Arc<dyn ApiServer>,
         user: &UserInfo,
         parts: &Parts,
-    ) -> Answer {
+    ) -> HandlerResult {
         let mut view = View::authorized(&*api, user, parts).await?;
         let first = stream::iter([view.header()]);
         let lines = match number(parts, "range")? {
@@ -77,7 +77,7 @@ impl History {
                 let lines = stream::iter(samples).map(move |sample| view.line(&sample));
                 lines.chain(stream::iter([SYNCED.to_owned()])).boxed()
             }
-            None => follow(self.subscribe(&api)?, view, number(parts, "since")?.unwrap_or(0)),
+            None => stream_samples(self.subscribe(&api)?, view, number(parts, "since")?.unwrap_or(0)),
         };
         let lines = first.chain(lines).take_until(tokio::time::sleep(STREAM_TIMEOUT));
         let lines = lines.take_until(api.stopping().cancelled_owned()).boxed();
@@ -89,11 +89,11 @@ impl History {
                     .max_frame_size(MESSAGE_BYTES_MAX)
                     .max_message_size(MESSAGE_BYTES_MAX)
                     .on_upgrade(|socket| send(socket, lines)),
-                Err(refused) => refused.into_response(),
+                Err(rejection) => rejection.into_response(),
             });
         }
         let mut response = Response::new(Body::from_stream(lines.map(Ok::<_, std::convert::Infallible>)));
-        wire::set(&mut response, header::CONTENT_TYPE, "application/x-ndjson");
+        wire::set_header(&mut response, header::CONTENT_TYPE, "application/x-ndjson");
         Ok(response)
     }
 
@@ -101,7 +101,7 @@ impl History {
         let mut ring = self.ring.lock();
         let ring = ring.get_or_insert_with(|| {
             let ring = watch::Sender::default();
-            let sampling = Arc::clone(self).sample(Arc::clone(api), ring.clone());
+            let sampling = Arc::clone(self).run_sampler(Arc::clone(api), ring.clone());
             tokio::spawn(api.stopping().run_until_cancelled_owned(sampling));
             ring
         });
@@ -111,21 +111,21 @@ impl History {
         Ok(ring.subscribe())
     }
 
-    async fn sample(self: Arc<Self>, api: Arc<dyn ApiServer>, ring: watch::Sender<Ring>) {
-        let (mut sampler, mut watched) = (Sampler::default(), Instant::now());
+    async fn run_sampler(self: Arc<Self>, api: Arc<dyn ApiServer>, ring: watch::Sender<Ring>) {
+        let (mut sampler, mut last_watched) = (Sampler::default(), Instant::now());
         loop {
-            let began = Instant::now();
+            let started_at = Instant::now();
             match sampler.sample(&*api).await {
                 Ok(sample) => ring.send_modify(|ring| ring.push(sample)),
                 Err(status) => tracing::debug!(why = status.message, "the history misses a sample"),
             }
             let period = ring.borrow().period().max(sampler.period());
-            tokio::time::sleep_until(began + period).await;
+            tokio::time::sleep_until(started_at + period).await;
             // Under the lock, so that nobody subscribes to a ring that is given up.
             let mut current = self.ring.lock();
             if ring.receiver_count() > 0 {
-                watched = Instant::now();
-            } else if watched.elapsed() > IDLE_TIMEOUT {
+                last_watched = Instant::now();
+            } else if last_watched.elapsed() > IDLE_TIMEOUT {
                 *current = None;
                 return;
             }
@@ -134,7 +134,7 @@ impl History {
 }
 
 /// The samples after `since`, one at a time as the client reads: a slow one holds no copy of the ring.
-fn follow(ring: watch::Receiver<Ring>, view: View, since: i64) -> BoxStream<'static, String> {
+fn stream_samples(ring: watch::Receiver<Ring>, view: View, since: i64) -> BoxStream<'static, String> {
     let next = |(mut ring, mut view, since, is_synced): (watch::Receiver<Ring>, View, i64, bool)| async move {
         loop {
             let sample = ring.borrow_and_update().after(since);
@@ -152,7 +152,7 @@ async fn send(mut socket: WebSocket, mut lines: BoxStream<'static, String>) {
     loop {
         let message = tokio::select! {
             line = lines.next() => line.map_or(Message::Close(None), Message::text),
-            said = socket.recv() => match said {
+            received = socket.recv() => match received {
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                 Some(Ok(_)) => continue,
             },

@@ -39,7 +39,7 @@ pub struct Prometheus {
 pub(super) struct Client {
     config: Prometheus,
     outbound: Outbound,
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
 #[derive(Default, Deserialize)]
@@ -63,7 +63,7 @@ struct Row {
 impl Client {
     pub(super) fn new(config: Prometheus) -> Self {
         let outbound = Outbound::new("Prometheus", config.ca_pem.clone());
-        Self { config, outbound, turns: Semaphore::new(RANGES_MAX) }
+        Self { config, outbound, permits: Semaphore::new(RANGES_MAX) }
     }
 
     /// The last `range_s` seconds, oldest first.
@@ -71,7 +71,7 @@ impl Client {
         if !(1..=RANGE_S_MAX).contains(&range_s) {
             return Err(Status::bad_request(format!("range must be 1 to {RANGE_S_MAX} seconds")));
         }
-        let _turn = self.turns.acquire().await;
+        let _permit = self.permits.acquire().await;
         let (end, step_s) = (now_s(), (range_s / SAMPLES).max(1));
         let mut points = BTreeMap::<i64, HashMap<Arc<Series>, [f64; 5]>>::new();
         for kind in &view.kinds {
@@ -102,8 +102,10 @@ impl Client {
         }
         let form = format!("query={query}&start={start}&end={end}&step={step}");
         match self.outbound.send::<QueryResponse>(request, form).await? {
-            (status, answer) if status.is_success() => Ok(answer.data.result),
-            (status, answer) => Err(self.outbound.failed(format_args!("{status}: {}", answer.error))),
+            (status, response) if status.is_success() => Ok(response.data.result),
+            (status, response) => {
+                Err(self.outbound.bad_gateway(format_args!("{status}: {}", response.error)))
+            }
         }
     }
 }

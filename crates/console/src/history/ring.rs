@@ -29,11 +29,11 @@ impl Ring {
         // Streams go by time: it must grow, whatever the clock does.
         sample.time = sample.time.max(self.samples.back().map_or(0, |last| last.time + 1));
         for series in &mut sample.series {
-            let (known, last) = self.series.entry(series.fingerprint).or_insert_with(|| {
+            let (interned, last) = self.series.entry(series.fingerprint).or_insert_with(|| {
                 self.series_bytes += series.bytes();
                 (Arc::clone(series), 0)
             });
-            (*series, *last) = (Arc::clone(known), sample.time);
+            (*series, *last) = (Arc::clone(interned), sample.time);
         }
         sample.series.shrink_to_fit();
         sample.values.shrink_to_fit();
@@ -53,9 +53,9 @@ impl Ring {
 
     /// How far apart samples like the last must be for an hour of them to fit.
     pub(super) fn period(&self) -> Duration {
-        let room = BYTES_MAX.saturating_sub(self.series_bytes).max(1);
+        let budget = BYTES_MAX.saturating_sub(self.series_bytes).max(1);
         let sample = self.samples.back().map_or(0, |sample| sample.bytes());
-        let seconds = (sample as u64 * SPAN_S.unsigned_abs()).div_ceil(room as u64);
+        let seconds = (sample as u64 * SPAN_S.unsigned_abs()).div_ceil(budget as u64);
         Duration::from_secs(seconds).clamp(PERIOD_MIN, PERIOD_MAX)
     }
 

@@ -15,7 +15,7 @@ use crate::api::{self, ApiServer};
 use crate::wire::{self, now_s};
 
 /// Nodes that are asked at a time.
-const NODES_AT_ONCE: usize = 32;
+const SCRAPES_MAX: usize = 32;
 /// How long one may take; the sample is without it then.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between samples for each node, so that asking costs the same in a cluster of any size.
@@ -28,7 +28,7 @@ const SERIES_PER_NODE_MAX: usize = 20_000;
 pub(super) struct Sampler {
     nodes: u32,
     /// What each node's gateway had counted, and when.
-    counted: HashMap<String, (Instant, HashMap<Series, Histogram>)>,
+    counters: HashMap<String, (Instant, HashMap<Series, Histogram>)>,
 }
 
 #[derive(Deserialize)]
@@ -90,27 +90,27 @@ impl Sampler {
         let mut sample = Sample::default();
         let mut namespaces = HashMap::<String, [f64; 2]>::new();
         let mut rates = HashMap::<Series, Histogram>::new();
-        let mut before = std::mem::take(&mut self.counted);
-        let asked = stream::iter(nodes.items).map(|node| ask(api, node.metadata.name));
-        let mut answers = asked.buffer_unordered(NODES_AT_ONCE);
-        while let Some(answer) = answers.next().await {
-            let Some((node, summary, counted)) = answer else { continue };
+        let mut before = std::mem::take(&mut self.counters);
+        let scrapes = stream::iter(nodes.items).map(|node| scrape_node(api, node.metadata.name));
+        let mut results = scrapes.buffer_unordered(SCRAPES_MAX);
+        while let Some(result) = results.next().await {
+            let Some((node, summary, counters)) = result else { continue };
             sample.add(Series::new(SeriesKind::Node, "", &node), &summary.node.values());
             for pod in summary.pods.into_iter().take(SERIES_PER_NODE_MAX) {
                 let (values, Reference { namespace, name }) = (pod.values(), pod.pod_ref);
-                if wire::name(&namespace).and(wire::name(&name)).is_ok() {
+                if wire::valid_name(&namespace).and(wire::valid_name(&name)).is_ok() {
                     sample.add(Series::new(SeriesKind::Pod, &namespace, &name), &values);
                     let sum = namespaces.entry(namespace).or_default();
                     *sum = [sum[0] + values[0], sum[1] + values[1]];
                 }
             }
-            if let Some((then, earlier)) = before.remove(&node) {
-                let seconds = then.elapsed().as_secs_f64();
-                for (route, now) in &counted {
+            if let Some((scraped_at, earlier)) = before.remove(&node) {
+                let seconds = scraped_at.elapsed().as_secs_f64();
+                for (route, now) in &counters {
                     rates.entry(route.clone()).or_default().add_rate(earlier.get(route), now, seconds);
                 }
             }
-            self.counted.insert(node, (Instant::now(), counted));
+            self.counters.insert(node, (Instant::now(), counters));
         }
         for (namespace, values) in namespaces {
             sample.add(Series::new(SeriesKind::Namespace, &namespace, &namespace), &values);
@@ -123,15 +123,18 @@ impl Sampler {
     }
 }
 
-async fn ask(api: &dyn ApiServer, node: String) -> Option<(String, Summary, HashMap<Series, Histogram>)> {
+async fn scrape_node(
+    api: &dyn ApiServer,
+    node: String,
+) -> Option<(String, Summary, HashMap<Series, Histogram>)> {
     let get = async |path: &str| {
-        api::get(api, api::own_identity(), &format!("/api/v1/nodes/{node}/proxy/{path}")).await
+        api::get(api, api::console_user(), &format!("/api/v1/nodes/{node}/proxy/{path}")).await
     };
     let both = async {
         Ok::<_, Status>((get("stats/summary?only_cpu_and_memory=true").await?, get("metrics").await?))
     };
-    let answered = tokio::time::timeout(NODE_TIMEOUT, both).await.ok()?;
-    let (summary, metrics) = answered
+    let result = tokio::time::timeout(NODE_TIMEOUT, both).await.ok()?;
+    let (summary, metrics) = result
         .inspect_err(|status| tracing::debug!(node, why = status.message, "a node is not sampled"))
         .ok()?;
     let routes = routes::parse(&String::from_utf8_lossy(&metrics)).into_iter().take(SERIES_PER_NODE_MAX);

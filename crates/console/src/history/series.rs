@@ -42,15 +42,15 @@ pub(super) struct Series {
 
 impl Series {
     pub(super) fn new(kind: SeriesKind, namespace: &str, name: &str) -> Self {
-        Self::of(kind, [namespace, name, "", ""])
+        Self::from_labels(kind, [namespace, name, "", ""])
     }
 
     /// Of the gateway's labels.
     pub(super) fn route<'a>(label: impl Fn(&str) -> &'a str) -> Self {
-        Self::of(SeriesKind::Route, ["namespace", "ingress", "kind", "service"].map(label))
+        Self::from_labels(SeriesKind::Route, ["namespace", "ingress", "kind", "service"].map(label))
     }
 
-    fn of(kind: SeriesKind, labels: [&str; 4]) -> Self {
+    fn from_labels(kind: SeriesKind, labels: [&str; 4]) -> Self {
         let mut hasher = DefaultHasher::new();
         (kind, labels).hash(&mut hasher);
         let [namespace, name, route_kind, service] = labels.map(Box::from);

@@ -31,15 +31,16 @@ impl View {
         user: &UserInfo,
         parts: &Parts,
     ) -> Result<Self, Status> {
-        let named =
-            |key| wire::parameter(parts, key).map(|text| wire::name(&text).map(str::to_owned)).transpose();
+        let named = |key| {
+            wire::parameter(parts, key).map(|text| wire::valid_name(&text).map(str::to_owned)).transpose()
+        };
         let (namespace, name) = (named("namespace")?, named("name")?);
         let pods = match &namespace {
             Some(namespace) => format!("{METRICS}/namespaces/{namespace}/pods"),
             None => format!("{METRICS}/pods"),
         };
         let nodes = format!("{METRICS}/nodes");
-        let (mut kinds, mut refusal) = (Vec::new(), None);
+        let (mut kinds, mut denial) = (Vec::new(), None);
         for word in wire::parameter(parts, "kinds").unwrap_or("node,namespace,pod,route".into()).split(',') {
             let (kind, path) = match word {
                 "node" => (SeriesKind::Node, &nodes),
@@ -51,11 +52,11 @@ impl View {
             if !kinds.contains(&kind) {
                 match api.authorize(user, Method::GET, path).await {
                     Ok(()) => kinds.push(kind),
-                    Err(status) => refusal = Some(status),
+                    Err(status) => denial = Some(status),
                 }
             }
         }
-        match refusal {
+        match denial {
             Some(status) if kinds.is_empty() => Err(status),
             _ => Ok(Self { kinds, namespace, name, ids: HashMap::new() }),
         }
@@ -70,7 +71,7 @@ impl View {
     pub(super) fn line(&mut self, sample: &Sample) -> String {
         let (mut introduced, mut points) = (Vec::new(), String::new());
         for (series, values) in sample.points() {
-            if !self.shows(series) {
+            if !self.matches(series) {
                 continue;
             }
             let next = self.ids.len();
@@ -90,8 +91,9 @@ impl View {
         format!("{{\"time\":{},\"series\":{},\"points\":[{points}]}}\n", sample.time, json!(introduced))
     }
 
-    fn shows(&self, series: &Series) -> bool {
-        let is = |wanted: &Option<String>, own: &str| wanted.as_deref().is_none_or(|wanted| wanted == own);
+    fn matches(&self, series: &Series) -> bool {
+        let is =
+            |filter: &Option<String>, value: &str| filter.as_deref().is_none_or(|filter| filter == value);
         self.kinds.contains(&series.kind)
             && (series.kind == SeriesKind::Node || is(&self.namespace, &series.namespace))
             && is(&self.name, &series.name)

@@ -72,7 +72,7 @@ impl AcmeIssuer {
         let ledger = serde_json::from_slice(field(LEDGER).unwrap_or(b"[]"));
         let mut ledger: Ledger =
             ledger.map_err(|error| Delay::failed(format!("{LEDGER} is unreadable: {error}")))?;
-        if let Some(hold) = ledger.hold(&request.hosts, is_renewal, Timestamp::now()) {
+        if let Some(hold) = ledger.delay(&request.hosts, is_renewal, Timestamp::now()) {
             let message = format!("too many {}; the next order is at {}", hold.cause, hold.until);
             return Err(Delay { reason: "OrderDelayed", message, until: hold.until });
         }
@@ -82,8 +82,8 @@ impl AcmeIssuer {
         let outcome = self.order(&key_pem, request, failures).await;
         match &outcome {
             Ok(_) => ledger.succeed(Timestamp::now()),
-            Err(OrderError::Acme(coracle_acme::Error::Refused { retry_after: Some(pause), .. })) => {
-                ledger.fail(pause.as_secs(), Timestamp::now());
+            Err(OrderError::Acme(coracle_acme::Error::Refused { retry_after: Some(delay), .. })) => {
+                ledger.fail(delay.as_secs(), Timestamp::now());
             }
             Err(_) => ledger.fail(0, Timestamp::now()),
         }
@@ -138,7 +138,7 @@ impl AcmeIssuer {
     }
 
     async fn present(&self, transport: &Transport, challenges: &[Challenge]) -> Result<(), OrderError> {
-        self.withdraw().await.map_err(|error| OrderError::Publish(api_message(&error)))?;
+        self.delete_challenges().await.map_err(|error| OrderError::Publish(api_message(&error)))?;
         let mut plan = Plan::default();
         copies::prepare_namespace(
             self.informers.get::<Namespace>().get(None, NAMESPACE).as_deref(),
@@ -167,18 +167,21 @@ impl AcmeIssuer {
             return Err(OrderError::Publish(failure.message()));
         }
         // A gateway that has the last has them all, since it watches them in order.
-        if tokio::time::timeout(PROPAGATION_TIMEOUT, self.propagated(transport, last)).await.is_err() {
+        if tokio::time::timeout(PROPAGATION_TIMEOUT, self.wait_for_propagation(transport, last))
+            .await
+            .is_err()
+        {
             tracing::info!(host = last.host, "not every gateway was seen to have the ACME challenge");
         }
         Ok(())
     }
 
-    async fn propagated(&self, transport: &Transport, challenge: &Challenge) {
+    async fn wait_for_propagation(&self, transport: &Transport, challenge: &Challenge) {
         loop {
             let nodes = self.informers.get::<Node>().list();
             let has_it = async |node: GatewayNode| match node.ports.0.get(&80) {
                 Some(Some(port)) => {
-                    challenge.is_answered_at(transport, SocketAddr::new(node.address, *port)).await
+                    challenge.is_served_at(transport, SocketAddr::new(node.address, *port)).await
                 }
                 // It cannot be asked. It has tried to open the port, so it probably knows.
                 Some(None) => true,
@@ -204,13 +207,13 @@ impl AcmeIssuer {
                 );
             }
         }
-        if let Err(error) = self.withdraw().await {
+        if let Err(error) = self.delete_challenges().await {
             tracing::warn!(%error, "an ACME challenge stays with the gateways until the next order");
         }
     }
 
     /// Deletes all challenges, those of an order that a restart has cut short among them.
-    async fn withdraw(&self) -> Result<(), kube::Error> {
+    async fn delete_challenges(&self) -> Result<(), kube::Error> {
         let selected = ListParams::default().fields(&format!("type={}", challenges::SECRET_TYPE));
         let secrets = Api::<Secret>::namespaced(self.client.clone(), NAMESPACE);
         secrets.delete_collection(&DeleteParams::default(), &selected).await.map(drop)

@@ -1,7 +1,7 @@
 //! Certificates of the cluster's own authority. They only serve: nobody can authenticate with one.
 
 use coracle_acme::certificate::{SigningRequest, inspect};
-use coracle_plan::controllers::certificates::Signing;
+use coracle_plan::controllers::certificates::SigningParams;
 use coracle_plan::gateway::issuance::{CLUSTER_LIFETIME_S, CertificateInfo, Issued, Request};
 
 use crate::certificates::Signer;
@@ -23,7 +23,8 @@ impl ClusterIssuer {
     pub(super) fn issue(&self, request: &Request) -> Result<Issued, String> {
         let hosts: Vec<_> = request.hosts.iter().cloned().collect();
         let signing_request = SigningRequest::new(&hosts).map_err(|error| coracle_client::chain(&error))?;
-        let signing = Signing { client: false, server: true, lifetime_s: CLUSTER_LIFETIME_S, node_uid: None };
+        let signing =
+            SigningParams { client: false, server: true, lifetime_s: CLUSTER_LIFETIME_S, node_uid: None };
         let chain_pem = (self.signer)(signing_request.pem.as_bytes(), &signing)?;
         Ok(Issued { chain_pem, key_pem: signing_request.key_pem, authority_pem: self.ca_pem.clone() })
     }

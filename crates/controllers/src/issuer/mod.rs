@@ -26,7 +26,7 @@ use crate::certificates::Signer;
 pub use acme::AcmeConfig;
 
 /// The pause after the API has failed a read or a write.
-const RETRY: SignedDuration = SignedDuration::from_secs(10);
+const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// The longest sleep: timers stand still while a machine is suspended, and certificates age.
 const SLEEP_MAX: Duration = Duration::from_secs(60 * 60);
 
@@ -95,7 +95,7 @@ impl IssuerLoop {
         let (ingresses, classes) = (self.informers.get::<Ingress>(), self.informers.get::<IngressClass>());
         tokio::join!(ingresses.synced(), classes.synced());
         let mut wakes = select_all([
-            changes(&ingresses, may_ask),
+            changes(&ingresses, affects_requests),
             changes(&classes, |_| true),
             changes(&self.informers.get::<Gateway>(), |_| true),
             changes(&self.informers.get::<GatewayClass>(), |_| true),
@@ -108,18 +108,18 @@ impl IssuerLoop {
             for request in self.requests() {
                 let secrets = secrets.get_or_insert_with(|| {
                     let secrets = self.informers.get::<Secret>();
-                    self.executor.witness(&secrets);
+                    self.executor.track(&secrets);
                     wakes.push(changes(&secrets, is_relevant));
                     secrets
                 });
                 secrets.synced().await;
                 next = next.into_iter().chain(self.reconcile(request, secrets).await).min();
             }
-            let pause = next.map(|next| self.clock.until(next));
+            let delay = next.map(|next| self.clock.until(next));
             tokio::select! {
                 Some(()) = wakes.next() => {}
                 () = jumps.next() => {}
-                () = tokio::time::sleep(pause.unwrap_or(SLEEP_MAX).min(SLEEP_MAX)) => {}
+                () = tokio::time::sleep(delay.unwrap_or(SLEEP_MAX).min(SLEEP_MAX)) => {}
             }
         }
     }
@@ -221,12 +221,12 @@ impl Backend {
 impl Delay {
     /// For a failure within the cluster, which costs no order.
     fn failed(message: String) -> Self {
-        Self { reason: "IssuingFailed", message, until: Timestamp::now() + RETRY }
+        Self { reason: "IssuingFailed", message, until: Timestamp::now() + RETRY_DELAY }
     }
 }
 
 /// Each round reads all Ingresses, so those without TLS, and new statuses, begin none.
-fn may_ask(change: &Change<Ingress>) -> bool {
+fn affects_requests(change: &Change<Ingress>) -> bool {
     let has_tls = |ingress: &Arc<Ingress>| ingress.spec.as_ref().is_some_and(|spec| spec.tls.is_some());
     let is_same = |old: &Ingress, new: &Ingress| {
         old.spec == new.spec && old.metadata.annotations == new.metadata.annotations

@@ -144,10 +144,10 @@ impl CustomKinds {
         if let Some(WatchedKind { kind, informer, paths, .. }) = state.watched.remove(name) {
             self.workloads.remove_kind(&kind);
             for object in informer.list() {
-                let workload = Workload::of_custom(&kind, &paths, &object.metadata, &object.data);
+                let workload = Workload::from_custom(&kind, &paths, &object.metadata, &object.data);
                 workload.into_iter().for_each(|workload| self.workloads.enqueue(workload, queue));
             }
-            state.release(queue);
+            state.enqueue_deferred(queue);
         }
         if let Some((resource, paths)) = scalable {
             state
@@ -164,10 +164,10 @@ impl CustomKinds {
         queue: Queue<Key>,
     ) -> WatchedKind {
         let (kind, stop) = (kind_of(&resource), CancellationToken::new());
-        let informer = Informer::<DynamicObject>::of_resource(&self.client, resource, stop.clone());
+        let informer = Informer::<DynamicObject>::for_resource(&self.client, resource, stop.clone());
         let read = {
             let (kind, paths) = (kind.clone(), paths.clone());
-            move |object: &DynamicObject| Workload::of_custom(&kind, &paths, &object.metadata, &object.data)
+            move |object: &DynamicObject| Workload::from_custom(&kind, &paths, &object.metadata, &object.data)
         };
         let enqueue = self.workloads.add_kind(kind.clone(), &informer, read);
         let (followed, state) = (informer.clone(), Arc::downgrade(&self.state));
@@ -178,7 +178,7 @@ impl CustomKinds {
             if let Some(state) = state.upgrade() {
                 let mut state = state.lock();
                 state.watched.entry(name).and_modify(|watched| watched.is_listed = true);
-                state.release(&queue);
+                state.enqueue_deferred(&queue);
             }
             let mut changes = followed.subscribe();
             while let Some(change) = changes.next().await {
@@ -190,7 +190,7 @@ impl CustomKinds {
 }
 
 impl State {
-    fn release(&mut self, queue: &Queue<Key>) {
+    fn enqueue_deferred(&mut self, queue: &Queue<Key>) {
         self.deferred.drain().for_each(|service| queue.add(Key::Service(service)));
     }
 }

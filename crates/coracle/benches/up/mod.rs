@@ -55,7 +55,7 @@ pub struct Up(Child);
 impl Up {
     /// Milliseconds until it was ready, and itself.
     pub fn start(data: &Path, arguments: &[&str]) -> (f64, Self) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut child = program()
             .args(["up", "--port", "0", "--data-dir"])
             .arg(data)
@@ -65,7 +65,7 @@ impl Up {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let ready = lines.find(|l| l.as_ref().unwrap().starts_with("ready in ")).is_some();
-        let ms = began.elapsed().as_secs_f64() * 1e3;
+        let ms = started_at.elapsed().as_secs_f64() * 1e3;
         assert!(ready, "the cluster did not start");
         // The program goes on writing a few lines: read them, so that its pipe stays open.
         std::thread::spawn(move || lines.for_each(drop));
@@ -74,12 +74,12 @@ impl Up {
 
     /// The same for an ephemeral cluster, with its kubeconfig.
     pub fn ephemeral(arguments: &[&str]) -> (f64, Self, PathBuf) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut command = program();
         command.args(["up", "--ephemeral", "--port", "0", "--node-ip", "auto", "-o", "json"]).args(arguments);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let line = BufReader::new(child.stdout.take().unwrap()).lines().next();
-        let ms = began.elapsed().as_secs_f64() * 1e3;
+        let ms = started_at.elapsed().as_secs_f64() * 1e3;
         let ready: serde_json::Value =
             serde_json::from_str(&line.expect("the cluster did not start").unwrap()).unwrap();
         (ms, Self(child), ready["kubeconfig"].as_str().unwrap().into())
@@ -135,10 +135,10 @@ pub fn fsync_ms(dir: &Path) -> f64 {
     let mut file = std::fs::File::create(dir.join("fsync")).unwrap();
     let mut times: Vec<f64> = (0..50)
         .map(|_| {
-            let began = Instant::now();
+            let started_at = Instant::now();
             file.write_all(&[7; 4096]).unwrap();
             file.sync_data().unwrap();
-            began.elapsed().as_secs_f64() * 1e3
+            started_at.elapsed().as_secs_f64() * 1e3
         })
         .collect();
     times.sort_by(f64::total_cmp);

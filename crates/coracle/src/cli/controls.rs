@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 #[derive(Debug, Args)]
 pub struct TargetCluster {
     /// The kubeconfig that `coracle up --ephemeral` has printed.
-    #[arg(long, global = true, env = "KUBECONFIG", value_name = "FILE", value_parser = super::any_path())]
+    #[arg(long, global = true, env = "KUBECONFIG", value_name = "FILE", value_parser = super::path_or_empty())]
     pub kubeconfig: Option<PathBuf>,
 }
 

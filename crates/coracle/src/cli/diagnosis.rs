@@ -39,7 +39,7 @@ pub enum DebugCommand {
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
     /// The cluster; default: that of the data directory.
-    #[arg(long, env = "KUBECONFIG", value_parser = super::any_path())]
+    #[arg(long, env = "KUBECONFIG", value_parser = super::path_or_empty())]
     pub kubeconfig: Option<PathBuf>,
     /// Where the cluster's state lives.
     #[command(flatten)]

@@ -10,7 +10,7 @@ use ipnet::IpNet;
 
 /// `coracle gateway`.
 #[derive(Debug, Args)]
-pub struct GatewayAlone {
+pub struct StandaloneGateway {
     /// The API server.
     #[command(flatten)]
     pub remote: super::Remote,
@@ -48,7 +48,7 @@ pub struct GatewayArgs {
     #[arg(long, value_name = "PORT")]
     pub gateway_https_port: Option<u16>,
     /// Load balancers before the gateway, whose X-Forwarded-* headers are kept.
-    #[arg(long, value_name = "CIDR,…", value_delimiter = ',', value_parser = range)]
+    #[arg(long, value_name = "CIDR,…", value_delimiter = ',', value_parser = cidr)]
     pub gateway_trusted_proxies: Vec<IpNet>,
     /// Connections of the trusted proxies begin with a header of the PROXY protocol.
     #[arg(long, requires = "gateway_trusted_proxies")]
@@ -88,7 +88,7 @@ fn http_url(text: &str) -> Result<Uri, String> {
     url.ok_or_else(|| format!("{text:?} is no URL that begins with http:// or https://"))
 }
 
-fn range(text: &str) -> Result<IpNet, String> {
+fn cidr(text: &str) -> Result<IpNet, String> {
     let range = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     range.map_err(|_| format!("{text:?} is no address, and no range such as 10.0.0.0/8"))
 }

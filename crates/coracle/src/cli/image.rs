@@ -41,7 +41,7 @@ pub enum ImageCommand {
         #[command(flatten)]
         login: LoginArgs,
         /// Kubeconfig of the cluster that `coracle.local` is; default: that of the data directory.
-        #[arg(long, env = "KUBECONFIG", value_parser = super::any_path())]
+        #[arg(long, env = "KUBECONFIG", value_parser = super::path_or_empty())]
         kubeconfig: Option<PathBuf>,
     },
     /// Import a .wasm file, or an archive as `save`, docker and podman write them.

@@ -35,11 +35,11 @@ pub use console::{ConsoleArgs, UiArgs};
 pub use controls::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
 pub use diagnosis::{ClusterArgs, DebugCommand, DoctorArgs};
 pub use envtest::{EnvtestArgs, EnvtestCommand};
-pub use gateway::{GatewayAlone, GatewayArgs};
+pub use gateway::{GatewayArgs, StandaloneGateway};
 pub use image::{ImageArgs, ImageCommand, LoginArgs};
 pub use install::{AgentAction, AgentCommand, InstallArgs};
-pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, KubeletAlone, NodeArgs};
-pub use parts::{ControllerManagerAlone, ProxyAlone, Remote, RuntimeAlone};
+pub use nodes::{Agent, ImageGcArgs, KubeconfigArgs, NodeArgs, StandaloneKubelet};
+pub use parts::{Remote, StandaloneControllerManager, StandaloneProxy, StandaloneRuntime};
 pub use run::{DryRun, Issuer, Output, RunArgs};
 pub use secrets::{SecretsArgs, SecretsCommand};
 pub use security::SecurityArgs;
@@ -84,17 +84,17 @@ pub enum Command {
     /// Run the API server with its store, without controllers and scheduler.
     Apiserver(Server),
     /// Run the controllers alone, against any Kubernetes API server.
-    ControllerManager(ControllerManagerAlone),
+    ControllerManager(StandaloneControllerManager),
     /// Run the scheduler alone, against any Kubernetes API server.
     Scheduler(Remote),
     /// Run the kubelet alone, against any CRI runtime.
-    Kubelet(KubeletAlone),
+    Kubelet(StandaloneKubelet),
     /// Run the proxy alone; it programs the network of a running runtime.
-    Proxy(ProxyAlone),
+    Proxy(StandaloneProxy),
     /// Run the gateway alone; it reaches endpoints through the network of a running runtime.
-    Gateway(GatewayAlone),
+    Gateway(StandaloneGateway),
     /// Run the CRI runtime alone.
-    Runtime(RuntimeAlone),
+    Runtime(StandaloneRuntime),
     /// Print the administrator's kubeconfig, or make a node's.
     Kubeconfig(KubeconfigArgs),
     /// Make, list and revoke the tokens with which masters and agents join.
@@ -156,7 +156,7 @@ pub(crate) fn default_data_dir() -> PathBuf {
 }
 
 /// Also takes an empty one, which in `KUBECONFIG` stands for none.
-fn any_path() -> impl TypedValueParser<Value = PathBuf> {
+fn path_or_empty() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }
 

@@ -50,7 +50,7 @@ pub struct Agent {
 
 /// `coracle kubelet`.
 #[derive(Debug, Args)]
-pub struct KubeletAlone {
+pub struct StandaloneKubelet {
     /// Where state lives.
     #[command(flatten)]
     pub dir: DataDirArg,

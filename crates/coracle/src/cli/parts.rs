@@ -18,7 +18,7 @@ pub struct Remote {
 
 /// `coracle controller-manager`.
 #[derive(Debug, Args)]
-pub struct ControllerManagerAlone {
+pub struct StandaloneControllerManager {
     /// The API server.
     #[command(flatten)]
     pub remote: Remote,
@@ -36,7 +36,7 @@ pub struct ControllerManagerAlone {
 
 /// `coracle proxy`.
 #[derive(Debug, Args)]
-pub struct ProxyAlone {
+pub struct StandaloneProxy {
     /// The API server.
     #[command(flatten)]
     pub remote: Remote,
@@ -50,7 +50,7 @@ pub struct ProxyAlone {
 
 /// `coracle runtime`.
 #[derive(Debug, Args)]
-pub struct RuntimeAlone {
+pub struct StandaloneRuntime {
     /// Where state lives.
     #[command(flatten)]
     pub dir: DataDirArg,

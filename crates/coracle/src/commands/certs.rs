@@ -15,16 +15,16 @@ pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
     match arguments.command.unwrap_or(CertsCommand::Ls) {
         CertsCommand::Ls => list(dir),
         CertsCommand::Rotate => {
-            let mut is_any = false;
-            for keys in folders(dir)? {
+            let mut rotated_any = false;
+            for keys in pki_dirs(dir)? {
                 let node = keys.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
                 if let Some(membership) = Membership::load(&keys, &node, &[])? {
                     membership.renew().await.with_context(|| format!("node {node}"))?;
                     println!("node {node} has new certificates; it shows them from its next start on");
-                    is_any = true;
+                    rotated_any = true;
                 }
             }
-            if !is_any {
+            if !rotated_any {
                 bail!(
                     "{} holds no node that joined by token; masters renew theirs by themselves",
                     dir.display()
@@ -36,7 +36,7 @@ pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
 }
 
 /// Every folder of keys in a data directory: the master's, and those of nodes.
-fn folders(dir: &Path) -> Result<Vec<PathBuf>> {
+fn pki_dirs(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = vec![dir.join("pki")];
     for entry in std::fs::read_dir(dir).with_context(|| dir.display().to_string())? {
         found.push(entry?.path().join("pki"));
@@ -49,9 +49,9 @@ fn folders(dir: &Path) -> Result<Vec<PathBuf>> {
 fn list(dir: &Path) -> Result<()> {
     println!("{:<12} {:<6} CERTIFICATE", "ENDS", "DAYS");
     let now = Timestamp::now();
-    for Certificate { path, ends, .. } in certificates(dir)? {
-        let days = ends.duration_since(now).as_hours() / 24;
-        println!("{:<12} {days:<6} {}", ends.strftime("%Y-%m-%d").to_string(), path.display());
+    for Certificate { path, not_after, .. } in certificates(dir)? {
+        let days = not_after.duration_since(now).as_hours() / 24;
+        println!("{:<12} {days:<6} {}", not_after.strftime("%Y-%m-%d").to_string(), path.display());
     }
     Ok(())
 }
@@ -59,25 +59,25 @@ fn list(dir: &Path) -> Result<()> {
 /// A certificate's file, and when it is valid.
 pub(super) struct Certificate {
     pub(super) path: PathBuf,
-    pub(super) begins: Timestamp,
-    pub(super) ends: Timestamp,
+    pub(super) not_before: Timestamp,
+    pub(super) not_after: Timestamp,
 }
 
 /// All of a data directory.
 pub(super) fn certificates(dir: &Path) -> Result<Vec<Certificate>> {
     let mut found = Vec::new();
-    for folder in folders(dir)? {
+    for folder in pki_dirs(dir)? {
         for entry in std::fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
             let path = entry?.path();
             if path.extension().is_none_or(|end| end != "crt") {
                 continue;
             }
             let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-            let (begins, ends) = validity(&text).with_context(|| path.display().to_string())?;
+            let (not_before, not_after) = validity(&text).with_context(|| path.display().to_string())?;
             found.push(Certificate {
                 path,
-                begins: Timestamp::from_second(begins)?,
-                ends: Timestamp::from_second(ends)?,
+                not_before: Timestamp::from_second(not_before)?,
+                not_after: Timestamp::from_second(not_after)?,
             });
         }
     }

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result};
 
 use crate::cli::{ControlCommand, FaultCommand, MatchArgs, TargetCluster};
 use crate::controls::{Controls, Fault, RequestFault, RequestMatch};
-use crate::server::agent;
+use crate::server::user_agent;
 
 pub(super) async fn run(command: ControlCommand) -> Result<()> {
     match command {
@@ -26,13 +26,13 @@ pub(super) async fn run(command: ControlCommand) -> Result<()> {
 }
 
 async fn connect(cluster: TargetCluster) -> Result<Controls> {
-    let given = crate::kubeconfig::explicit(cluster.kubeconfig.as_deref());
-    let given = given.context("name the cluster with --kubeconfig or KUBECONFIG")?;
-    Ok(Controls::new(coracle_client::remote(given, &agent("controls")).await?))
+    let path = crate::kubeconfig::explicit(cluster.kubeconfig.as_deref());
+    let path = path.context("name the cluster with --kubeconfig or KUBECONFIG")?;
+    Ok(Controls::new(coracle_client::remote(path, &user_agent("controls")).await?))
 }
 
 async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {
-    let of = |MatchArgs { resources, namespace, user }| RequestMatch {
+    let to_match = |MatchArgs { resources, namespace, user }| RequestMatch {
         resources: resources.iter().map(|name| plural(name)).collect(),
         namespace,
         user,
@@ -43,10 +43,10 @@ async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {
         FaultCommand::Webhook { name } => Fault::Webhook(name),
         FaultCommand::Api { matching, verbs, delay, status, times } => {
             let delay_ms = delay.unwrap_or_default().as_millis().try_into()?;
-            Fault::Api(RequestFault { matching: of(matching), verbs, delay_ms, status, times })
+            Fault::Api(RequestFault { matching: to_match(matching), verbs, delay_ms, status, times })
         }
         FaultCommand::ExpireWatches(matching) => {
-            let injected = controls.inject(Fault::ExpireWatches(of(matching))).await?;
+            let injected = controls.inject(Fault::ExpireWatches(to_match(matching))).await?;
             println!("watches expired: {}", injected.expired_watches);
             return Ok(());
         }
@@ -64,9 +64,9 @@ fn plural(name: &str) -> String {
     let (resource, subresource) = name.split_at(name.find('/').unwrap_or(name.len()));
     let resource = resource.split('.').next().unwrap_or_default().to_ascii_lowercase();
     let mut builtin = coracle_api::resource::builtin().iter();
-    let meant =
+    let resolved =
         builtin.find(|it| it.singular == resource || it.short_names.iter().any(|short| *short == resource));
-    format!("{}{subresource}", meant.map_or(&*resource, |it| &it.plural))
+    format!("{}{subresource}", resolved.map_or(&*resource, |it| &it.plural))
 }
 
 #[cfg(test)]

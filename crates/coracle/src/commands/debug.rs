@@ -14,37 +14,38 @@ use kube::core::Request;
 use serde_json::Value;
 
 use crate::cli::DebugCommand;
-use crate::datadir::make_private;
+use crate::datadir::create_private_dir;
 
 /// Objects in one answer.
-const PAGE_OBJECTS: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 /// Of each log the last lines are kept, and of those no more than these bytes.
 const LOG_LINES_MAX: usize = 10_000;
 const LOG_BYTES_MAX: usize = 8 << 20;
 /// For one request; a node or an extension server may hang.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Paths of the server that are kept as they are, and their files.
-const PAGES: [(&str, &str); 3] =
+const RAW_ENDPOINTS: [(&str, &str); 3] =
     [("/version", "version.json"), ("/readyz?verbose", "readyz.txt"), ("/metrics", "metrics.txt")];
 
 pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) -> Result<()> {
-    let client = coracle_client::remote(&cluster.kubeconfig_path(), &crate::server::agent("debug")).await;
+    let client =
+        coracle_client::remote(&cluster.kubeconfig_path(), &crate::server::user_agent("debug")).await;
     let client = client.context("no cluster: name one with --kubeconfig")?;
     let is_new = fs::read_dir(&output).map_or(true, |mut entries| entries.next().is_none());
     ensure!(is_new, "{} is not empty: choose another with --output", output.display());
     let mut dump = Dump { client, dir: output, events: Vec::new(), logs: Vec::new(), errors: String::new() };
     let groups = dump.get_json("/apis").await.context("the cluster does not answer")?;
-    make_private(&dump.dir)?;
+    create_private_dir(&dump.dir)?;
     let preferred = items(&groups["groups"]).map(|group| text(&group["preferredVersion"], "groupVersion"));
     for root in ["/api/v1".to_owned()].into_iter().chain(preferred.map(|version| format!("/apis/{version}")))
     {
-        let outcome = dump.group(&root).await;
-        dump.note(&root, outcome);
+        let outcome = dump.write_group(&root).await;
+        dump.record_error(&root, outcome);
     }
-    let pages = PAGES.map(|(path, file)| (path.to_owned(), PathBuf::from(file)));
+    let pages = RAW_ENDPOINTS.map(|(path, file)| (path.to_owned(), PathBuf::from(file)));
     for (path, file) in pages.into_iter().chain(std::mem::take(&mut dump.logs)) {
         let outcome = async { dump.write(&file, &dump.get(&path).await?) }.await;
-        dump.note(&path, outcome);
+        dump.record_error(&path, outcome);
     }
     dump.events.sort();
     dump.write("events.txt".as_ref(), &dump.events.concat())?;
@@ -67,32 +68,40 @@ struct Dump {
 }
 
 impl Dump {
-    async fn group(&mut self, root: &str) -> Result<()> {
+    async fn write_group(&mut self, root: &str) -> Result<()> {
         let discovery = self.get_json(root).await?;
         let group = text(&discovery, "groupVersion").rsplit_once('/').map_or("core", |(group, _)| group);
         for resource in items(&discovery["resources"]) {
             let plural = text(resource, "name");
             // Events are there twice.
-            let is_left_out = matches!((group, plural), ("core", "secrets") | ("events.k8s.io", _));
-            if !is_left_out && items(&resource["verbs"]).any(|verb| verb == "list") {
-                let (path, file) = (format!("{root}/{plural}"), file_of(&["objects", group, plural], "yaml"));
-                let outcome = self.resource(&path, text(&discovery, "groupVersion"), resource, &file).await;
-                self.note(&path, outcome);
+            let is_skipped = matches!((group, plural), ("core", "secrets") | ("events.k8s.io", _));
+            if !is_skipped && items(&resource["verbs"]).any(|verb| verb == "list") {
+                let (path, file) =
+                    (format!("{root}/{plural}"), safe_path(&["objects", group, plural], "yaml"));
+                let outcome =
+                    self.write_resource(&path, text(&discovery, "groupVersion"), resource, &file).await;
+                self.record_error(&path, outcome);
             }
         }
         Ok(())
     }
 
     /// A resource without objects gets no file.
-    async fn resource(&mut self, path: &str, version: &str, resource: &Value, file: &Path) -> Result<()> {
-        let (mut params, mut written) = (ListParams::default().limit(PAGE_OBJECTS), None);
+    async fn write_resource(
+        &mut self,
+        path: &str,
+        version: &str,
+        resource: &Value,
+        file: &Path,
+    ) -> Result<()> {
+        let (mut params, mut written) = (ListParams::default().limit(PAGE_SIZE), None);
         loop {
             let mut page = self.get_json(&Request::new(path).list(&params)?.uri().to_string()).await?;
             for object in page["items"].as_array_mut().into_iter().flatten().filter(|it| it.is_object()) {
                 (object["apiVersion"], object["kind"]) = (version.into(), resource["kind"].clone());
                 object["metadata"].as_object_mut().map(|metadata| metadata.remove("managedFields"));
                 match path {
-                    "/api/v1/pods" => self.logs.extend(logs_of(object)),
+                    "/api/v1/pods" => self.logs.extend(log_paths(object)),
                     "/api/v1/events" => self.events.push(event_line(object)),
                     _ => {}
                 }
@@ -137,7 +146,7 @@ impl Dump {
         created.with_context(|| path.display().to_string())
     }
 
-    fn note(&mut self, path: &str, outcome: Result<()>) {
+    fn record_error(&mut self, path: &str, outcome: Result<()>) {
         if let Err(error) = outcome {
             // Writing to a string cannot fail.
             let _ = writeln!(self.errors, "{path}: {error:#}");
@@ -146,7 +155,7 @@ impl Dump {
 }
 
 /// Of each container that has run: the path of its log and a file, also for its last run before this one.
-fn logs_of(pod: &Value) -> Vec<(String, PathBuf)> {
+fn log_paths(pod: &Value) -> Vec<(String, PathBuf)> {
     let (namespace, name) = (text(&pod["metadata"], "namespace"), meta::name(pod));
     let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
     let mut logs = Vec::new();
@@ -160,7 +169,7 @@ fn logs_of(pod: &Value) -> Vec<(String, PathBuf)> {
             let bounds = format!("tailLines={LOG_LINES_MAX}&limitBytes={LOG_BYTES_MAX}");
             let query = format!("container={container}&previous={previous}&timestamps=true&{bounds}");
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/log?{query}");
-            logs.push((path, file_of(&["logs", namespace, name, container], extension)));
+            logs.push((path, safe_path(&["logs", namespace, name, container], extension)));
         }
     }
     logs
@@ -176,7 +185,7 @@ fn event_line(event: &Value) -> String {
 }
 
 /// A path of names that a server has chosen, which stays inside the dump.
-fn file_of(names: &[&str], extension: &str) -> PathBuf {
+fn safe_path(names: &[&str], extension: &str) -> PathBuf {
     let safe =
         |name: &&str| format!("{}{}", if name.starts_with('.') { "_" } else { "" }, name.replace('/', "_"));
     names.iter().map(safe).collect::<PathBuf>().with_added_extension(extension)
@@ -192,6 +201,6 @@ mod tests {
 
     #[test]
     fn no_name_leads_out_of_the_dump() {
-        assert_eq!(file_of(&["logs", "..", "/etc", "a.b"], "log"), Path::new("logs/_../_etc/a.b.log"));
+        assert_eq!(safe_path(&["logs", "..", "/etc", "a.b"], "log"), Path::new("logs/_../_etc/a.b.log"));
     }
 }

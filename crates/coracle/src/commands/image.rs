@@ -13,25 +13,25 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 
 use crate::cli::{ImageArgs, ImageCommand, LoginArgs};
-use crate::images::{join_registry, open_images, puller};
+use crate::images::{open_images, puller, use_cluster_registry};
 
 /// How often progress is shown.
-const PROGRESS_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
     let data_dir = arguments.dir.data_dir;
     let images = data_dir.join("images");
     // Who only pushes a file need not have a node here.
-    let needs_none =
+    let is_file_push =
         matches!(&arguments.command, ImageCommand::Push { source, .. } if Path::new(source).is_file());
-    let puller = puller(open_images((!needs_none).then_some(images.as_path()))?, &data_dir);
+    let puller = puller(open_images((!is_file_push).then_some(images.as_path()))?, &data_dir);
     match arguments.command {
         ImageCommand::Ls => list(&puller),
         ImageCommand::Pull { reference, login } => {
-            let credentials = contact(&puller, &reference, &login, None, &data_dir)?;
+            let credentials = registry_credentials(&puller, &reference, &login, None, &data_dir)?;
             let pull = puller.start(&reference, &credentials);
             let progress = pull.progress.clone();
-            let image = shown(&progress, pull.done()).await;
+            let image = with_progress(&progress, pull.wait()).await;
             let image = image.map_err(|error| anyhow::anyhow!("{reference}: {}", error.with_causes()))?;
             println!("{reference} {}", image.id);
             Ok(())
@@ -56,8 +56,9 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
         ImageCommand::Compile { references } => {
             for reference in references {
                 if puller.store().resolve(&reference).is_none() {
-                    let credentials = contact(&puller, &reference, &LoginArgs::default(), None, &data_dir)?;
-                    let pulled = puller.start(&reference, &credentials).done().await;
+                    let credentials =
+                        registry_credentials(&puller, &reference, &LoginArgs::default(), None, &data_dir)?;
+                    let pulled = puller.start(&reference, &credentials).wait().await;
                     pulled.map_err(|error| anyhow::anyhow!("{reference}: {}", error.with_causes()))?;
                 }
                 coracle_runtime::compile(puller.store(), &reference).await.context(reference.clone())?;
@@ -70,7 +71,7 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
 }
 
 /// Prints to whoever still listens: `head` and pagers hang up early.
-fn say(text: &str) -> Result<()> {
+fn print_line(text: &str) -> Result<()> {
     match writeln!(std::io::stdout(), "{text}") {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
@@ -78,7 +79,7 @@ fn say(text: &str) -> Result<()> {
 }
 
 fn list(puller: &Puller) -> Result<()> {
-    say(&format!("{:<48} {:<14} {:>10}", "IMAGE", "ID", "SIZE"))?;
+    print_line(&format!("{:<48} {:<14} {:>10}", "IMAGE", "ID", "SIZE"))?;
     let mut rows = Vec::new();
     for image in puller.store().list() {
         let id: String = image.id.to_hex().chars().take(12).collect();
@@ -87,14 +88,14 @@ fn list(puller: &Puller) -> Result<()> {
         rows.extend(names.iter().map(|name| format!("{name:<48} {id:<14} {:>10}", image.size)));
     }
     rows.sort();
-    rows.iter().try_for_each(|row| say(row))
+    rows.iter().try_for_each(|row| print_line(row))
 }
 
 async fn load(puller: &Puller, file: &Path, reference: Option<String>) -> Result<()> {
-    let mut begin = [0; 4];
-    let opened = std::fs::File::open(file).and_then(|mut file| file.read(&mut begin));
+    let mut magic = [0; 4];
+    let opened = std::fs::File::open(file).and_then(|mut file| file.read(&mut magic));
     opened.with_context(|| file.display().to_string())?;
-    if &begin == b"\0asm" {
+    if &magic == b"\0asm" {
         let Some(reference) = reference else {
             bail!("a module has no name of its own: give one with a tag")
         };
@@ -121,34 +122,34 @@ async fn push(
 ) -> Result<()> {
     let file = Path::new(source).is_file();
     let target = match reference {
-        Some(reference) => at_home(&reference),
+        Some(reference) => with_default_registry(&reference),
         None if file => bail!("{source} is a file: give the name to push it under, such as team/app:v1"),
-        None => at_home(source),
+        None => with_default_registry(source),
     };
-    let credentials = contact(puller, &target, login, kubeconfig, data_dir)?;
+    let credentials = registry_credentials(puller, &target, login, kubeconfig, data_dir)?;
     let progress = Progress::default();
     let digest = if file {
         let module = std::fs::read(source).with_context(|| source.to_owned())?;
-        if let Err(why) = ModuleReport::of(&module) {
-            bail!("{source} is not a WebAssembly module: {why}");
+        if let Err(error) = ModuleReport::of(&module) {
+            bail!("{source} is not a WebAssembly module: {error}");
         }
-        shown(&progress, puller.push_module(module.into(), &target, &credentials, &progress)).await
+        with_progress(&progress, puller.push_module(module.into(), &target, &credentials, &progress)).await
     } else {
-        shown(&progress, puller.push(source, &target, &credentials, &progress)).await
+        with_progress(&progress, puller.push(source, &target, &credentials, &progress)).await
     };
     println!("{target} {}", digest.with_context(|| format!("pushing {target}"))?);
     Ok(())
 }
 
 /// A name without a registry is one of the cluster's own.
-fn at_home(name: &str) -> String {
+fn with_default_registry(name: &str) -> String {
     let first = name.split('/').next().unwrap_or_default();
     let has_host = name.contains('/') && (first.contains(['.', ':']) || first == "localhost");
     if has_host { name.to_owned() } else { format!("{CLUSTER_REGISTRY}/{name}") }
 }
 
 /// Finds out who this user is to the registry of an image.
-fn contact(
+fn registry_credentials(
     puller: &Puller,
     image: &str,
     login: &LoginArgs,
@@ -161,13 +162,13 @@ fn contact(
         return Ok(Credentials::basic(username, password.trim_end_matches(['\r', '\n'])));
     }
     if image.starts_with(&format!("{CLUSTER_REGISTRY}/")) {
-        return join_registry(puller, &crate::kubeconfig::path(kubeconfig.as_deref(), data_dir));
+        return use_cluster_registry(puller, &crate::kubeconfig::path(kubeconfig.as_deref(), data_dir));
     }
-    Ok(logged_in(image))
+    Ok(stored_credentials(image))
 }
 
 /// What `docker login` and `podman login` have left.
-fn logged_in(image: &str) -> Credentials {
+fn stored_credentials(image: &str) -> Credentials {
     let set = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
     let files = [
         set("REGISTRY_AUTH_FILE"),
@@ -193,18 +194,18 @@ fn logged_in(image: &str) -> Credentials {
 }
 
 /// Waits, and tells a person who watches how far it is.
-async fn shown<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
-    let mut work = std::pin::pin!(work);
-    let is_watched = std::io::stderr().is_terminal();
+async fn with_progress<T>(progress: &Progress, transfer: impl Future<Output = T>) -> T {
+    let mut transfer = std::pin::pin!(transfer);
+    let is_terminal = std::io::stderr().is_terminal();
     loop {
-        match tokio::time::timeout(PROGRESS_EVERY, &mut work).await {
+        match tokio::time::timeout(PROGRESS_INTERVAL, &mut transfer).await {
             Ok(done) => {
-                if is_watched {
+                if is_terminal {
                     eprint!("\r\x1b[K");
                 }
                 return done;
             }
-            Err(_) if is_watched => {
+            Err(_) if is_terminal => {
                 let (done, total) = progress.bytes();
                 eprint!("\r\x1b[K{:.1} of {:.1} MB", done as f64 / 1e6, total as f64 / 1e6);
                 let _ = std::io::stderr().flush();
@@ -216,15 +217,15 @@ async fn shown<T>(progress: &Progress, work: impl Future<Output = T>) -> T {
 
 fn inspect(puller: &Puller, reference: &str) -> Result<()> {
     let store = puller.store();
-    let about = match store.resolve(reference) {
+    let details = match store.resolve(reference) {
         Some(found) => {
             let image = store.image(&found)?;
             let mut modules = Vec::new();
             for module in &image.modules {
-                let mut facts = facts(&store.module(&module.digest)?)?;
-                facts["path"] = json!(module.path);
-                facts["digest"] = json!(module.digest);
-                modules.push(facts);
+                let mut report = module_report(&store.module(&module.digest)?)?;
+                report["path"] = json!(module.path);
+                report["digest"] = json!(module.digest);
+                modules.push(report);
             }
             json!({
                 "id": found.id,
@@ -237,17 +238,17 @@ fn inspect(puller: &Puller, reference: &str) -> Result<()> {
             })
         }
         None if Path::new(reference).is_file() => {
-            facts(&std::fs::read(reference).with_context(|| reference.to_owned())?)?
+            module_report(&std::fs::read(reference).with_context(|| reference.to_owned())?)?
         }
         None => bail!("there is no image and no file {reference}"),
     };
-    say(&serde_json::to_string_pretty(&about)?)
+    print_line(&serde_json::to_string_pretty(&details)?)
 }
 
-fn facts(module: &[u8]) -> Result<Value> {
-    let facts =
-        ModuleReport::of(module).map_err(|why| anyhow::anyhow!("it is not a WebAssembly module: {why}"))?;
-    Ok(serde_json::to_value(facts)?)
+fn module_report(module: &[u8]) -> Result<Value> {
+    let report = ModuleReport::of(module)
+        .map_err(|error| anyhow::anyhow!("it is not a WebAssembly module: {error}"))?;
+    Ok(serde_json::to_value(report)?)
 }
 
 #[cfg(test)]
@@ -263,7 +264,7 @@ mod tests {
             ("localhost/app", "localhost/app"),
             ("host:5000/app", "host:5000/app"),
         ] {
-            assert_eq!(at_home(given), full);
+            assert_eq!(with_default_registry(given), full);
         }
     }
 }

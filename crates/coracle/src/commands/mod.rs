@@ -61,16 +61,16 @@ pub fn run(command: Command) -> Result<()> {
         Command::Run(arguments) => block_on(run::run(arguments)),
         Command::Ui(arguments) => block_on(ui::run(arguments)),
         Command::Server(arguments) => {
-            launched(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, true, launch))
+            run_upgradable(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, true, launch))
         }
         Command::Apiserver(arguments) => {
-            launched(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, false, launch))
+            run_upgradable(&arguments.dir.data_dir.clone(), |launch| server::run(arguments, false, launch))
         }
         Command::Agent(AgentCommand { action: Some(AgentAction::Install(arguments)), .. }) => {
             install::run(&arguments)
         }
         Command::Agent(AgentCommand { agent: arguments, .. }) => {
-            launched(&arguments.dir.data_dir.clone(), |launch| nodes::agent(arguments, launch))
+            run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::agent(arguments, launch))
         }
         Command::Kubelet(arguments) => block_on(nodes::kubelet(arguments)),
         Command::ControllerManager(arguments) => block_on(parts::controller_manager(arguments)),
@@ -128,19 +128,22 @@ pub fn error_message(error: &anyhow::Error) -> String {
 
 /// As [`block_on`], for what `coracle upgrade` can replace: another program may run in the place of this one, before
 /// or after `work`.
-fn launched<F: Future<Output = Result<()>>>(data_dir: &Path, work: impl FnOnce(Launch) -> F) -> Result<()> {
+fn run_upgradable<F: Future<Output = Result<()>>>(
+    data_dir: &Path,
+    task: impl FnOnce(Launch) -> F,
+) -> Result<()> {
     let launch = crate::upgrade::launch(data_dir)?;
-    block_on(work(launch.clone()))?;
+    block_on(task(launch.clone()))?;
     launch.finish()
 }
 
 /// Runs `work` on the control plane's threads; guests have threads of their own.
-fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
-    block_on_boxed(Box::pin(work))
+fn block_on(task: impl Future<Output = Result<()>>) -> Result<()> {
+    block_on_boxed(Box::pin(task))
 }
 
 /// Not generic, or tokio's schedulers would be compiled again for each command.
-fn block_on_boxed(work: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
+fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("control")
@@ -149,8 +152,8 @@ fn block_on_boxed(work: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start threads")?;
-    runtime.spawn(footprint::forget_start());
-    let outcome = runtime.block_on(work);
+    runtime.spawn(footprint::release_startup_memory());
+    let outcome = runtime.block_on(task);
     // A blocking call that is stuck must not keep a stopped cluster alive.
     runtime.shutdown_background();
     outcome
@@ -164,7 +167,7 @@ fn raise_file_limit() {
 }
 
 /// Waits for SIGINT or SIGTERM.
-async fn told_to_stop() -> Result<()> {
+async fn shutdown_signal() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     tokio::select! {

@@ -12,18 +12,18 @@ use kube::config::Kubeconfig;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::told_to_stop;
+use super::shutdown_signal;
 use crate::agent::{Agent, AgentClients, AgentConfig, node_credential};
 use crate::api_servers;
 use crate::cli;
 use crate::datadir::DataDir;
-use crate::images::{open_images, puller, pulls};
+use crate::images::{open_image_pulls, open_images, puller};
 use crate::joining::{Membership, NodeIdentity};
 use crate::reach::Reachability;
 use crate::renewals::Renewals;
-use crate::server::{agent as user_agent, kubeconfig_text};
+use crate::server::{kubeconfig_text, user_agent};
 use crate::tasks::stop_deadline;
-use crate::upgrade::{Launch, follow_as_node};
+use crate::upgrade::{Launch, watch_node_upgrades};
 
 /// A shorter time without an uplink is an agent's start, or a change of masters.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
@@ -32,40 +32,40 @@ pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
-    let keys = dir.path().join(&node_name).join("pki");
+    let pki_dir = dir.path().join(&node_name).join("pki");
     let urls = &arguments.server;
-    let known = match (Membership::load(&keys, &node_name, urls)?, &arguments.token) {
-        (Some(known), Some(token)) if known.yields_to(token).await? => {
-            Some(Membership::join(&keys, &node_name, &known.servers.urls(), token).await?)
+    let existing = match (Membership::load(&pki_dir, &node_name, urls)?, &arguments.token) {
+        (Some(existing), Some(token)) if existing.should_rejoin(token).await? => {
+            Some(Membership::join(&pki_dir, &node_name, &existing.servers.urls(), token).await?)
         }
-        (known, _) => known,
+        (existing, _) => existing,
     };
-    let membership = match (&arguments.kubeconfig, known) {
-        (Some(kubeconfig), _) => membership_from_kubeconfig(kubeconfig, &keys, &node_name, urls)?,
-        (None, Some(known)) => known,
+    let membership = match (&arguments.kubeconfig, existing) {
+        (Some(kubeconfig), _) => membership_from_kubeconfig(kubeconfig, &pki_dir, &node_name, urls)?,
+        (None, Some(existing)) => existing,
         (None, None) => match &arguments.token {
-            Some(token) if !urls.is_empty() => Membership::join(&keys, &node_name, urls, token).await?,
+            Some(token) if !urls.is_empty() => Membership::join(&pki_dir, &node_name, urls, token).await?,
             _ => bail!(
                 "this node belongs to no cluster yet: tell the master and a token with --server and --token \
                  (`coracle token create --agent` on the master prints one), or a credential with --kubeconfig"
             ),
         },
     };
-    let worker = Worker {
-        reach: Reachability::of_agent(arguments.node_ip),
+    let worker = WorkerOptions {
+        reach: Reachability::for_agent(arguments.node_ip),
         runtime_endpoint: endpoint,
         compiles_on_master: arguments.compile_on_master,
     };
     run(dir, node_name, worker, &membership, &arguments.node, Some(launch)).await
 }
 
-pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
+pub(super) async fn kubelet(arguments: cli::StandaloneKubelet) -> Result<()> {
     let endpoint = unix_path(&arguments.container_runtime_endpoint)?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
-    let keys = dir.path().join(&node_name).join("pki");
-    let membership = membership_from_kubeconfig(&arguments.kubeconfig, &keys, &node_name, &[])?;
-    let worker = Worker {
+    let pki_dir = dir.path().join(&node_name).join("pki");
+    let membership = membership_from_kubeconfig(&arguments.kubeconfig, &pki_dir, &node_name, &[])?;
+    let worker = WorkerOptions {
         reach: Reachability::Port(arguments.node_ip),
         runtime_endpoint: Some(endpoint),
         compiles_on_master: false,
@@ -74,7 +74,7 @@ pub(super) async fn kubelet(arguments: cli::KubeletAlone) -> Result<()> {
 }
 
 /// Where an agent and a kubelet differ.
-struct Worker {
+struct WorkerOptions {
     reach: Reachability,
     runtime_endpoint: Option<PathBuf>,
     compiles_on_master: bool,
@@ -83,7 +83,7 @@ struct Worker {
 async fn run(
     dir: DataDir,
     node_name: String,
-    Worker { reach, runtime_endpoint, compiles_on_master }: Worker,
+    WorkerOptions { reach, runtime_endpoint, compiles_on_master }: WorkerOptions,
     membership: &Membership,
     arguments: &cli::NodeArgs,
     launch: Option<Launch>,
@@ -98,21 +98,22 @@ async fn run(
         if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
     let uplink = reach.dial(&node_name, &membership.servers, &tls, ports, &stop);
     if let Some(uplink) = &uplink {
-        tokio::spawn(stop.clone().run_until_cancelled_owned(tell_returns(uplink.clone())));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
     }
     let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::via_uplink);
     let node = coracle_client::remote_over(&servers, tls, None, &user_agent("kubelet"))?;
     if compiles_on_master {
-        let master = crate::compiling::Master { client: node.clone(), ca_pem: membership.ca_pem.clone() };
+        let master =
+            crate::compiling::MasterCompiler { client: node.clone(), ca_pem: membership.ca_pem.clone() };
         coracle_runtime::remote::use_compiler(master);
     }
     let proxy = proxy_client(&servers, membership, &identity)?;
     let proxy_informers = Informers::new(proxy.clone(), stop.clone());
     let directory = uplink.clone().map(|uplink| {
         proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
-        crate::directory::follow(uplink, proxy.clone(), stop.clone())
+        crate::directory::subscribe(uplink, proxy.clone(), stop.clone())
     });
-    let following = api_servers::follow(
+    let watch_masters = api_servers::watch(
         membership.servers.clone(),
         proxy_informers.clone(),
         dir.path().join(&node_name).join("pki"),
@@ -131,34 +132,34 @@ async fn run(
         identity,
         ca_pem: membership.ca_pem.clone(),
         servers,
-        image_pulls: pulls(dir.path()),
+        image_pulls: open_image_pulls(dir.path()),
         settings,
         gateway: arguments.gateway.settings(),
     };
     let mut agent = Agent::start(config, clients, images).await?;
     tokio::spawn(renewals.run(stop.clone()));
-    tokio::spawn(following);
+    tokio::spawn(watch_masters);
     println!("node {} is running", agent.node_name());
     let (name, ready) = (agent.node_name().to_owned(), agent.ready());
-    let upgraded = async { Some(follow_as_node(launch.as_ref()?, own_node, &name, ready).await) };
-    let ended = tokio::select! {
+    let upgraded = async { Some(watch_node_upgrades(launch.as_ref()?, own_node, &name, ready).await) };
+    let result = tokio::select! {
         Some(staged) = upgraded => staged,
         error = agent.failed() => Err(error),
-        told = told_to_stop() => told,
+        signalled = shutdown_signal() => signalled,
     };
     agent.stop(stop_deadline() + grace).await;
     stop.cancel();
-    ended
+    result
 }
 
 /// An outage leaves warnings in the log; this says that they are over.
-async fn tell_returns(uplink: Uplink) {
+async fn log_reconnects(uplink: Uplink) {
     loop {
         uplink.until_connected(false).await;
-        let lost = Instant::now();
+        let lost_at = Instant::now();
         uplink.until_connected(true).await;
-        if lost.elapsed() > OUTAGE_MIN {
-            let seconds = lost.elapsed().as_secs();
+        if lost_at.elapsed() > OUTAGE_MIN {
+            let seconds = lost_at.elapsed().as_secs();
             tracing::warn!(master = uplink.master(), seconds, "the uplink is back");
         }
     }
@@ -183,11 +184,11 @@ pub(super) fn kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
         print!("{text}");
         return Ok(());
     };
-    let keys = arguments.dir.data_dir.join("pki");
-    if !keys.join("ca.key").is_file() {
-        bail!("{} holds no authority; this must run on a master that keeps its state", keys.display());
+    let pki_dir = arguments.dir.data_dir.join("pki");
+    if !pki_dir.join("ca.key").is_file() {
+        bail!("{} holds no authority; this must run on a master that keeps its state", pki_dir.display());
     }
-    let pki = Pki::load_or_create(Some(&keys))?;
+    let pki = Pki::load_or_create(Some(&pki_dir))?;
     let server = Kubeconfig::from_yaml(&text)?
         .clusters
         .into_iter()
@@ -202,7 +203,7 @@ pub(super) fn kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
 /// after the masters at `urls`.
 pub(super) fn membership_from_kubeconfig(
     path: &Path,
-    keys: &Path,
+    pki_dir: &Path,
     node_name: &str,
     urls: &[String],
 ) -> Result<Membership> {
@@ -225,8 +226,8 @@ pub(super) fn membership_from_kubeconfig(
     };
     let ca_pem = decode("/clusters/0/cluster/certificate-authority-data")?;
     let urls = [urls, &[inline("/clusters/0/cluster/server")?.to_owned()]].concat();
-    let servers = api_servers::load(keys, &urls).with_context(|| path.display().to_string())?;
-    Ok(Membership::from_credential(keys, node_name, servers, ca_pem, credential))
+    let servers = api_servers::load(pki_dir, &urls).with_context(|| path.display().to_string())?;
+    Ok(Membership::from_credential(pki_dir, node_name, servers, ca_pem, credential))
 }
 
 /// The path of a `unix://` endpoint.

@@ -7,40 +7,40 @@ use coracle_pki::tokens::{LEGACY_ISSUER, Signer};
 use tokio_util::sync::CancellationToken;
 
 use super::nodes::unix_path;
-use super::told_to_stop;
+use super::shutdown_signal;
 use crate::agent::CLUSTER_DOMAIN;
-use crate::cli::{ControllerManagerAlone, GatewayAlone, ProxyAlone, Remote};
-use crate::server::{agent, controllers_config, secret_tokens};
+use crate::cli::{Remote, StandaloneControllerManager, StandaloneGateway, StandaloneProxy};
+use crate::server::{controllers_config, legacy_token_signer, user_agent};
 use crate::tasks::{Tasks, stop_deadline};
 
-pub(super) async fn controller_manager(arguments: ControllerManagerAlone) -> Result<()> {
-    let ControllerManagerAlone { remote, service_account_private_key_file: key, controllers, acme } =
+pub(super) async fn controller_manager(arguments: StandaloneControllerManager) -> Result<()> {
+    let StandaloneControllerManager { remote, service_account_private_key_file: key, controllers, acme } =
         arguments;
-    let client = coracle_client::remote(&remote.kubeconfig, &agent("controller-manager")).await?;
-    let mut config = controllers_config(&authority(&remote)?);
+    let client = coracle_client::remote(&remote.kubeconfig, &user_agent("controller-manager")).await?;
+    let mut config = controllers_config(&cluster_ca_pem(&remote)?);
     config.load_balancer_range = controllers.load_balancer_range;
     config.acme = acme.config()?;
     if let Some(key) = key {
         let pem = std::fs::read_to_string(&key).with_context(|| key.display().to_string())?;
         let signer = Signer::new(&pem, LEGACY_ISSUER).context("the key of ServiceAccount tokens")?;
-        config.token_signer = Some(secret_tokens(signer));
+        config.token_signer = Some(legacy_token_signer(signer));
     }
-    elected("kube-controller-manager", client, move |client, informers, stop| {
+    run_with_leader_election("kube-controller-manager", client, move |client, informers, stop| {
         coracle_controllers::Service::new(config, client, informers).run(stop)
     })
     .await
 }
 
 pub(super) async fn scheduler(arguments: Remote) -> Result<()> {
-    let client = coracle_client::remote(&arguments.kubeconfig, &agent("scheduler")).await?;
-    elected("kube-scheduler", client, |client, informers, stop| {
+    let client = coracle_client::remote(&arguments.kubeconfig, &user_agent("scheduler")).await?;
+    run_with_leader_election("kube-scheduler", client, |client, informers, stop| {
         coracle_scheduler::Service::new(coracle_scheduler::Config::default(), client, informers).run(stop)
     })
     .await
 }
 
-pub(super) async fn proxy(arguments: ProxyAlone) -> Result<()> {
-    let client = coracle_client::remote(&arguments.remote.kubeconfig, &agent("proxy")).await?;
+pub(super) async fn proxy(arguments: StandaloneProxy) -> Result<()> {
+    let client = coracle_client::remote(&arguments.remote.kubeconfig, &user_agent("proxy")).await?;
     let config = coracle_proxy::Config {
         node_name: arguments.node_name.unwrap_or_else(crate::host_name),
         network_endpoint: unix_path(&arguments.network_endpoint)?,
@@ -54,8 +54,8 @@ pub(super) async fn proxy(arguments: ProxyAlone) -> Result<()> {
     until_stopped(tasks, stop).await
 }
 
-pub(super) async fn gateway(arguments: GatewayAlone) -> Result<()> {
-    let client = coracle_client::remote(&arguments.remote.kubeconfig, &agent("gateway")).await?;
+pub(super) async fn gateway(arguments: StandaloneGateway) -> Result<()> {
+    let client = coracle_client::remote(&arguments.remote.kubeconfig, &user_agent("gateway")).await?;
     let config = coracle_gateway::Config {
         node_name: arguments.node_name.unwrap_or_else(crate::host_name),
         node_ip: arguments.node_ip,
@@ -86,7 +86,11 @@ pub(super) async fn gateway(arguments: GatewayAlone) -> Result<()> {
 }
 
 /// Runs `work` while this process leads.
-async fn elected<F, Fut, E>(name: &'static str, client: kube::Client, work: F) -> Result<()>
+async fn run_with_leader_election<F, Fut, E>(
+    name: &'static str,
+    client: kube::Client,
+    component: F,
+) -> Result<()>
 where
     F: FnOnce(kube::Client, Informers, CancellationToken) -> Fut + Send + 'static,
     Fut: Future<Output = Result<(), E>> + Send + 'static,
@@ -96,23 +100,26 @@ where
     let informers = Informers::new(client.clone(), stop.clone());
     let identity = format!("{}_{}", crate::host_name(), std::process::id());
     let elector = Elector::new(client.clone(), "kube-system", name, &identity, Durations::default());
-    let (mut tasks, told) = (Tasks::default(), stop.clone());
-    tasks.spawn(name, crate::server::run_as_leader(elector, told, move |stop| work(client, informers, stop)));
+    let (mut tasks, shutdown) = (Tasks::default(), stop.clone());
+    tasks.spawn(
+        name,
+        crate::server::run_as_leader(elector, shutdown, move |stop| component(client, informers, stop)),
+    );
     until_stopped(tasks, stop).await
 }
 
 pub(super) async fn until_stopped(mut tasks: Tasks, stop: CancellationToken) -> Result<()> {
-    let ended = tokio::select! {
-        error = tasks.first_end() => Err(error),
-        told = told_to_stop() => told,
+    let result = tokio::select! {
+        error = tasks.first_exit() => Err(error),
+        shutdown = shutdown_signal() => shutdown,
     };
     stop.cancel();
     tasks.finish(stop_deadline()).await;
-    ended
+    result
 }
 
 /// The authority of the cluster that the kubeconfig names, PEM: what pods are told to trust.
-fn authority(arguments: &Remote) -> Result<String> {
+fn cluster_ca_pem(arguments: &Remote) -> Result<String> {
     use base64::Engine as _;
     let config = coracle_client::read_kubeconfig(&arguments.kubeconfig)?;
     let cluster = config.clusters.into_iter().find_map(|c| c.cluster).unwrap_or_default();

@@ -19,28 +19,28 @@ use super::nodes::{membership_from_kubeconfig, proxy_client};
 use super::parts::until_stopped;
 use crate::agent::{JoinedCluster, RuntimeConfig};
 use crate::api_servers;
-use crate::cli::RuntimeAlone;
+use crate::cli::StandaloneRuntime;
 use crate::datadir::DataDir;
 use crate::images::{open_images, puller};
 use crate::reach::Reachability;
 use crate::renewals::Renewals;
-use crate::server::agent;
+use crate::server::user_agent;
 use crate::tasks::Tasks;
 
 /// Pause after the Node could not be written.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
+pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
     let node_dir = dir.path().join(&node_name);
-    crate::datadir::make_private(&node_dir)?;
+    crate::datadir::create_private_dir(&node_dir)?;
     let stop = CancellationToken::new();
     let (mut tasks, mut renewals) = (Tasks::default(), Renewals::default());
-    let keys = node_dir.join("pki");
+    let pki_dir = node_dir.join("pki");
     let joined = match &arguments.kubeconfig {
         Some(kubeconfig) => {
-            let membership = membership_from_kubeconfig(kubeconfig, &keys, &node_name, &[])?;
+            let membership = membership_from_kubeconfig(kubeconfig, &pki_dir, &node_name, &[])?;
             let identity = membership.identity(&mut renewals)?;
             let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
             let reach = Reachability::UplinkAndPort(arguments.node_ip);
@@ -53,7 +53,7 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
         node_name: &node_name,
         node_ip: arguments.node_ip,
         dir: &node_dir,
-        shares_host: arguments.allow_host_network,
+        allow_host_network: arguments.allow_host_network,
         exposed_host_ports: &arguments.expose_host_ports,
         allow_privileged: arguments.allow_host_path,
         joined: joined.as_ref().map(|(membership, identity, uplink)| JoinedCluster {
@@ -75,12 +75,12 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
     let socket = runtime.socket();
     if let (Some((membership, identity, _)), Some(address)) = (&joined, fabric.tunnel_address()) {
         let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
-        let client = coracle_client::remote_over(&membership.servers, tls, None, &agent("runtime"))?;
-        tasks.spawn("tunnel address", advertise(client, node_name, address, stop.clone()));
+        let client = coracle_client::remote_over(&membership.servers, tls, None, &user_agent("runtime"))?;
+        tasks.spawn("tunnel address", advertise_tunnel_address(client, node_name, address, stop.clone()));
         let informers =
             Informers::new(proxy_client(&membership.servers, membership, identity)?, stop.clone());
         let servers = membership.servers.clone();
-        tasks.spawn("list of masters", api_servers::follow(servers, informers, keys, stop.clone()));
+        tasks.spawn("list of masters", api_servers::watch(servers, informers, pki_dir, stop.clone()));
         tasks.spawn("renewals", renewals.run(stop.clone()));
     }
     println!("CRI: unix://{}", socket.display());
@@ -88,7 +88,7 @@ pub(super) async fn run(arguments: RuntimeAlone) -> Result<()> {
 }
 
 /// Has the Node tell where others reach the pods of this one, since its kubelet does not know; until `stop`.
-async fn advertise(
+async fn advertise_tunnel_address(
     client: kube::Client,
     node_name: String,
     address: SocketAddr,
@@ -100,10 +100,11 @@ async fn advertise(
     let mut changes = informers.get_filtered::<Node>(None, Some(&selector)).subscribe();
     let nodes: Api<Node> = Api::all(client);
     let patch = Patch::Merge(json!({ "metadata": { "annotations": { TUNNEL_ADDRESS: address } } }));
-    let telling = async {
+    let reconcile = async {
         while let Some(change) = changes.next().await {
-            let told = change.object().metadata.annotations.as_ref().and_then(|all| all.get(TUNNEL_ADDRESS));
-            if matches!(change, Change::Deleted(_)) || told == Some(&address) {
+            let advertised =
+                change.object().metadata.annotations.as_ref().and_then(|all| all.get(TUNNEL_ADDRESS));
+            if matches!(change, Change::Deleted(_)) || advertised == Some(&address) {
                 continue;
             }
             while let Err(error) = nodes.patch(&node_name, &PatchParams::default(), &patch).await {
@@ -113,13 +114,13 @@ async fn advertise(
                 }
                 let message = api_message(&error);
                 tracing::warn!(%message, "other nodes cannot be told where the pods of this one are");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     };
     tokio::select! {
         () = stop.cancelled() => {}
-        () = telling => {}
+        () = reconcile => {}
     }
     Ok(())
 }

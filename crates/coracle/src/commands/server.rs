@@ -4,23 +4,23 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::told_to_stop;
+use super::shutdown_signal;
 use crate::cli;
 use crate::datadir::DataDir;
-use crate::masters::{Invitation, Masters, PeerAddress};
+use crate::masters::{JoinTarget, PeerAddress, Peering};
 use crate::overrides::Overrides;
 use crate::progress::Progress;
 use crate::server::{Server, ServerConfig};
 use crate::store::Datastore;
 use crate::tasks::stop_deadline;
-use crate::upgrade::{Launch, follow_as_master};
+use crate::upgrade::{Launch, watch_master_upgrades};
 
 pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launch) -> Result<()> {
     anyhow::ensure!(
         controllers || arguments.controllers.load_balancer_range.is_none(),
         "--load-balancer-range is for the controllers: give it to `coracle controller-manager`"
     );
-    let masters = masters(&arguments)?;
+    let peering = peering_mode(&arguments)?;
     let progress = Progress::on_terminal();
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let config = ServerConfig {
@@ -32,7 +32,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         controllers,
         datastore: Datastore::from_arguments(&arguments.datastore),
         name: arguments.name.unwrap_or_else(crate::host_name),
-        masters,
+        peering,
         etcd_listen: arguments.etcd_listen,
         quota_bytes: arguments.quota_backend_bytes,
         security: arguments.security,
@@ -43,10 +43,10 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         overrides: Overrides::default(),
     };
     let name = config.name.clone();
-    let mut stop = std::pin::pin!(told_to_stop());
+    let mut stop = std::pin::pin!(shutdown_signal());
     let mut server = tokio::select! {
         started = Server::start(config, progress) => started?,
-        told = &mut stop => return told,
+        signalled = &mut stop => return signalled,
     };
     println!("ready in {} ms", progress.elapsed_ms());
     println!("kubeconfig: {}", server.kubeconfig_path().display());
@@ -59,20 +59,20 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     if let Some(line) = server.console_line() {
         println!("{line}");
     }
-    let upgraded = follow_as_master(&launch, server.admin_client(), &name);
-    let ended = tokio::select! {
+    let upgraded = watch_master_upgrades(&launch, server.admin_client(), &name);
+    let result = tokio::select! {
         staged = upgraded => staged,
         error = server.failed() => Err(error),
-        told = stop => told,
+        signalled = stop => signalled,
     };
     server.stop(stop_deadline()).await;
-    ended
+    result
 }
 
 /// How this master stands to others: it listens for them, unless an etcd holds the state.
-fn masters(arguments: &cli::Server) -> Result<Masters> {
+fn peering_mode(arguments: &cli::Server) -> Result<Peering> {
     if !arguments.datastore.endpoints.is_empty() {
-        return Ok(Masters::Alone);
+        return Ok(Peering::Alone);
     }
     let bind = arguments.bind_address;
     let advertise = arguments.advertise_address.unwrap_or(bind);
@@ -86,7 +86,7 @@ fn masters(arguments: &cli::Server) -> Result<Masters> {
         );
     }
     let peers = PeerAddress { listen: SocketAddr::new(bind, arguments.peer_port), advertise };
-    let Some(url) = &arguments.join else { return Ok(Masters::Peers(peers)) };
+    let Some(url) = &arguments.join else { return Ok(Peering::Peers(peers)) };
     let token = arguments.token.as_deref().context("--join needs --token")?;
-    Ok(Masters::Join(peers, Invitation::Url(url.clone(), token.parse()?)))
+    Ok(Peering::Join(peers, JoinTarget::Url(url.clone(), token.parse()?)))
 }

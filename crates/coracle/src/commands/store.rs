@@ -13,12 +13,12 @@ use coracle_store::{AutoCompaction, Embedded, EmbeddedConfig, snapshot};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::told_to_stop;
+use super::shutdown_signal;
 use crate::cli::{AutoCompactionMode, MemberCommand, SnapshotCommand, StoreArgs, StoreCommand, StoreRun};
-use crate::datadir::{DataDir, make_private};
-use crate::masters::{PATH, Record};
+use crate::datadir::{DataDir, create_private_dir};
+use crate::masters::{MemberRecord, PATH};
 use crate::renewals::Renewals;
-use crate::server::agent;
+use crate::server::user_agent;
 use crate::tasks::{Tasks, stop_deadline};
 
 pub(super) async fn run(arguments: StoreArgs) -> Result<()> {
@@ -27,7 +27,7 @@ pub(super) async fn run(arguments: StoreArgs) -> Result<()> {
         None => serve(data_dir, arguments.run).await,
         Some(StoreCommand::Snapshot { command }) => snapshots(data_dir, command).await,
         Some(StoreCommand::Member { command }) => members(data_dir, command).await,
-        Some(StoreCommand::Credential { out }) => credential(data_dir, &out),
+        Some(StoreCommand::Credential { out }) => write_credential(data_dir, &out),
     }
 }
 
@@ -55,20 +55,20 @@ async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
     let mut tasks = Tasks::default();
     tasks.spawn("etcd API", server.run(stop.clone()));
     tasks.spawn("certificates", renewals.run(stop.clone()));
-    let ended = tokio::select! {
-        error = tasks.first_end() => Err(error),
-        told = told_to_stop() => told,
+    let result = tokio::select! {
+        error = tasks.first_exit() => Err(error),
+        signalled = shutdown_signal() => signalled,
     };
     stop.cancel();
     tasks.finish(stop_deadline()).await;
     store.shutdown().await;
-    ended
+    result
 }
 
 /// The store of a data directory, as the member that it is.
 fn member_config(dir: &Path) -> Result<EmbeddedConfig> {
     let mut config = EmbeddedConfig::new(dir.join("store"));
-    if let Some(record) = Record::load(dir)? {
+    if let Some(record) = MemberRecord::load(dir)? {
         config.node_id = record.member_id;
     }
     Ok(config)
@@ -76,10 +76,10 @@ fn member_config(dir: &Path) -> Result<EmbeddedConfig> {
 
 fn auto_compaction(arguments: &StoreRun) -> Result<Option<AutoCompaction>> {
     let Some(retention) = &arguments.auto_compaction_retention else { return Ok(None) };
-    let wrong = || format!("--auto-compaction-retention {retention:?}");
+    let context = || format!("--auto-compaction-retention {retention:?}");
     Ok(Some(match arguments.auto_compaction_mode {
-        AutoCompactionMode::Revision => AutoCompaction::Revisions(retention.parse().with_context(wrong)?),
-        AutoCompactionMode::Periodic => AutoCompaction::Period(period(retention).with_context(wrong)?),
+        AutoCompactionMode::Revision => AutoCompaction::Revisions(retention.parse().with_context(context)?),
+        AutoCompactionMode::Periodic => AutoCompaction::Period(period(retention).with_context(context)?),
     }))
 }
 
@@ -141,12 +141,12 @@ async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {
     if !kubeconfig.is_file() {
         bail!("no master has run on {}", data_dir.display());
     }
-    let client = coracle_client::remote(&kubeconfig, &agent("store")).await?;
+    let client = coracle_client::remote(&kubeconfig, &user_agent("store")).await?;
     match command {
         MemberCommand::Ls => {
-            let answer: Value = client.request(http::Request::get(PATH).body(Vec::new())?).await?;
+            let response: Value = client.request(http::Request::get(PATH).body(Vec::new())?).await?;
             println!("{:<18} {:<8} {:<20} PEER ADDRESS", "ID", "ROLE", "NAME");
-            for member in answer["masters"].as_array().into_iter().flatten() {
+            for member in response["masters"].as_array().into_iter().flatten() {
                 let text = |name: &str| member[name].as_str().unwrap_or_default();
                 let (id, role, name) = (text("memberId"), text("role"), text("name"));
                 println!("{id:<18} {role:<8} {name:<20} {}", text("peerAddress"));
@@ -165,15 +165,15 @@ async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {
 }
 
 /// Writes what a client of the etcd API needs: `ca.crt`, `client.crt` and `client.key`.
-fn credential(data_dir: &Path, out: &Path) -> Result<()> {
-    let keys = data_dir.join("pki");
-    if !keys.join("peer-ca.key").is_file() {
-        bail!("{} holds no authority; this must run on a master that keeps its state", keys.display());
+fn write_credential(data_dir: &Path, out: &Path) -> Result<()> {
+    let pki_dir = data_dir.join("pki");
+    if !pki_dir.join("peer-ca.key").is_file() {
+        bail!("{} holds no authority; this must run on a master that keeps its state", pki_dir.display());
     }
     tls::install();
-    let pki = Pki::load_or_create(Some(&keys))?;
+    let pki = Pki::load_or_create(Some(&pki_dir))?;
     let credential = crate::etcd::credential(&pki)?;
-    make_private(out)?;
+    create_private_dir(out)?;
     for (name, text) in [
         ("ca.crt", pki.peer_ca_pem()),
         ("client.crt", &credential.cert_pem),

@@ -14,11 +14,11 @@ use kube::api::{DeleteParams, ListParams, PostParams};
 use serde_json::json;
 
 use crate::cli::{TokenArgs, TokenCommand};
-use crate::masters::{GROUP, JoinToken};
-use crate::server::agent;
+use crate::masters::{JoinToken, MASTERS_GROUP};
+use crate::server::user_agent;
 
 /// The group of those who may join as agents.
-const AGENTS: &str = "system:bootstrappers:coracle:agents";
+const AGENTS_GROUP: &str = "system:bootstrappers:coracle:agents";
 const NAMESPACE: &str = "kube-system";
 const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 /// How long a token is good for that is made without saying so, in hours.
@@ -29,12 +29,13 @@ pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
     if !kubeconfig.is_file() {
         bail!("no master has run on {}", arguments.dir.data_dir.display());
     }
-    let client = coracle_client::remote(&kubeconfig, &agent("token")).await?;
+    let client = coracle_client::remote(&kubeconfig, &user_agent("token")).await?;
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     match arguments.command.unwrap_or(TokenCommand::Create { ttl: TTL_HOURS_DEFAULT, agent: false }) {
         TokenCommand::Create { ttl, agent } => {
-            let who = if agent { (AGENTS, "lets agents join") } else { (GROUP, "lets masters join") };
-            create(&secrets, &kubeconfig, ttl, who).await
+            let role =
+                if agent { (AGENTS_GROUP, "lets agents join") } else { (MASTERS_GROUP, "lets masters join") };
+            create(&secrets, &kubeconfig, ttl, role).await
         }
         TokenCommand::Ls => list(&secrets).await,
         TokenCommand::Rm { id } => {
@@ -57,7 +58,7 @@ async fn create(
     let authority = authority.with_context(|| format!("{} holds no authority", kubeconfig.display()))?;
     let pem = String::from_utf8(STANDARD.decode(authority)?)?;
     let token = JoinToken::random(tls::fingerprint(&pem)?);
-    let until = Timestamp::now().checked_add(i64::from(ttl_hours).hours())?;
+    let expires_at = Timestamp::now().checked_add(i64::from(ttl_hours).hours())?;
     let secret: Secret = serde_json::from_value(json!({
         "metadata": { "name": format!("bootstrap-token-{}", token.id) },
         "type": SECRET_TYPE,
@@ -67,7 +68,7 @@ async fn create(
             "usage-bootstrap-authentication": "true",
             "auth-extra-groups": group,
             "description": description,
-            "expiration": until.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+            "expiration": expires_at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
         },
     }))?;
     secrets.create(&PostParams::default(), &secret).await.context("the token cannot be stored")?;

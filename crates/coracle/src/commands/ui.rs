@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::told_to_stop;
+use super::shutdown_signal;
 use crate::cli::UiArgs;
 
 /// How long a server may take to answer a connection.
@@ -37,15 +37,16 @@ const MISDIRECTED: &[u8] =
 
 pub(super) async fn run(arguments: UiArgs) -> Result<()> {
     let kubeconfig = arguments.cluster.kubeconfig_path();
-    let client = coracle_client::remote(&kubeconfig, &crate::server::agent("ui")).await;
+    let client = coracle_client::remote(&kubeconfig, &crate::server::user_agent("ui")).await;
     let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
-    let answer = client.request_text(http::Request::post("/ui/api/codes").body(Vec::new())?).await;
-    let answer = answer.map_err(|error| anyhow!("no console: {}", coracle_client::api_message(&error)))?;
-    let answer: serde_json::Value = serde_json::from_str(&answer)?;
-    let code = answer["code"].as_str().filter(|code| code.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    let response = client.request_text(http::Request::post("/ui/api/codes").body(Vec::new())?).await;
+    let response =
+        response.map_err(|error| anyhow!("no console: {}", coracle_client::api_message(&error)))?;
+    let response: serde_json::Value = serde_json::from_str(&response)?;
+    let code = response["code"].as_str().filter(|code| code.bytes().all(|byte| byte.is_ascii_hexdigit()));
     let code = code.context("the server answers with no code")?;
 
-    let server = Upstream::of(&kubeconfig).await?;
+    let server = Upstream::from_kubeconfig(&kubeconfig).await?;
     let show = |console: String| show(&format!("{console}#code={code}"), !arguments.no_open);
     if arguments.direct {
         return show(format!("{}/ui/", server.url.trim_end_matches('/')));
@@ -59,7 +60,7 @@ pub(super) async fn run(arguments: UiArgs) -> Result<()> {
     eprintln!("forwarding to {}; the console works until this command is stopped", server.url);
     tokio::select! {
         failed = Arc::new(server).forward(listener) => failed,
-        told = told_to_stop() => told,
+        signalled = shutdown_signal() => signalled,
     }
 }
 
@@ -74,7 +75,7 @@ fn show(url: &str, open: bool) -> Result<()> {
         Command::new(std::env::var_os("BROWSER").filter(|it| !it.is_empty()).unwrap_or(opener.into()));
     // In a group of its own, so that Ctrl-C here does not end the browser.
     browser
-        .arg(redirection(url)?)
+        .arg(write_redirect_page(url)?)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -87,7 +88,7 @@ fn show(url: &str, open: bool) -> Result<()> {
 
 /// A page that only this user can read and that leads to `url`. Other users can read a browser's command line, and
 /// would be faster with the code. The file stays, since nobody knows when it has been read; its code does not.
-fn redirection(url: &str) -> Result<PathBuf> {
+fn write_redirect_page(url: &str) -> Result<PathBuf> {
     let mut page = tempfile::Builder::new().prefix("coracle-ui-").suffix(".html").tempfile()?;
     let url = url.replace('&', "&amp;").replace('"', "&quot;");
     writeln!(page, r#"<!doctype html><meta http-equiv="refresh" content="0; url={url}">"#)?;
@@ -104,7 +105,7 @@ struct Upstream {
 }
 
 impl Upstream {
-    async fn of(kubeconfig: &Path) -> Result<Self> {
+    async fn from_kubeconfig(kubeconfig: &Path) -> Result<Self> {
         let options = KubeConfigOptions::default();
         let mut config =
             kube::Config::from_custom_kubeconfig(coracle_client::read_kubeconfig(kubeconfig)?, &options)
@@ -139,16 +140,16 @@ impl Upstream {
     }
 
     async fn forward(self: Arc<Self>, listener: TcpListener) -> Result<()> {
-        let turns = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let turn = Arc::clone(&turns).acquire_owned().await?;
+            let permit = Arc::clone(&permits).acquire_owned().await?;
             let (browser, _) = listener.accept().await?;
             let server = Arc::clone(&self);
             tokio::spawn(async move {
                 if let Err(error) = server.relay(browser).await {
                     eprintln!("{}: {error}", server.url);
                 }
-                drop(turn);
+                drop(permit);
             });
         }
     }
@@ -156,8 +157,8 @@ impl Upstream {
     /// Fails only for the server: browsers end connections in every way, and that is nothing to report.
     async fn relay(&self, mut browser: TcpStream) -> io::Result<()> {
         // Browsers open connections ahead of their need; such a one is closed without an answer.
-        let Ok(begun) = timeout(HEAD_TIMEOUT, read_local_request(&mut browser)).await else { return Ok(()) };
-        let Some(begun) = begun else {
+        let Ok(head) = timeout(HEAD_TIMEOUT, read_local_request(&mut browser)).await else { return Ok(()) };
+        let Some(head) = head else {
             let _ = browser.write_all(MISDIRECTED).await;
             return Ok(());
         };
@@ -167,7 +168,7 @@ impl Upstream {
             self.tls.connect(self.name.clone(), stream).await
         };
         let mut server = timeout(CONNECT_TIMEOUT, connect).await??;
-        server.write_all(&begun).await?;
+        server.write_all(&head).await?;
         server.flush().await?;
         let _ = tokio::io::copy_bidirectional(&mut browser, &mut server).await;
         Ok(())

@@ -14,7 +14,7 @@ use kube::api::DynamicObject;
 use kube::runtime::watcher;
 use tokio::sync::watch;
 
-use super::told_to_stop;
+use super::shutdown_signal;
 use crate::cli::{NodeIp, ReadyOutput, Up};
 use crate::cluster::{Cluster, ClusterConfig};
 use crate::loopback::LoopbackBlock;
@@ -25,7 +25,7 @@ use crate::server::Server;
 use crate::store::Datastore;
 
 /// How long an ephemeral cluster that is told to stop may go on starting; then it is dropped as it is.
-const START_PATIENCE: Duration = Duration::from_secs(10);
+const START_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(arguments: Up) -> Result<()> {
     if arguments.servers > 1 && !arguments.datastore.endpoints.is_empty() {
@@ -70,7 +70,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     };
     let mut stop = std::pin::pin!(async {
         tokio::select! {
-            told = told_to_stop() => told,
+            told = shutdown_signal() => told,
             ended = end_of_stdin(), if arguments.exit_with_stdin => ended,
         }
     });
@@ -79,7 +79,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         started = &mut start => started?,
         told = &mut stop => {
             // Nodes that have begun would write into the temporary directory while it is removed.
-            if arguments.ephemeral && let Ok(Ok(cluster)) = tokio::time::timeout(START_PATIENCE, start).await {
+            if arguments.ephemeral && let Ok(Ok(cluster)) = tokio::time::timeout(START_GRACE, start).await {
                 cluster.stop().await;
             }
             return told;
@@ -91,7 +91,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         ReadyOutput::Json => ready_json(&cluster, arguments.agents),
     };
     let served = tokio::select! {
-        applied = apply_and_tell(&client, &documents, node_ports, arguments.output, &ready) => applied,
+        applied = apply_and_report(&client, &documents, node_ports, arguments.output, &ready) => applied,
         error = cluster.failed() => Err(error),
         told = stop => told,
     };
@@ -135,7 +135,7 @@ type NodePorts = (Ipv4Addr, watch::Receiver<NodePortStates>);
 
 /// Reports that the cluster is `ready`, applies the manifests, tells people where their Services answer, and then
 /// never returns. A program is told after the manifests, since it will rely on them.
-async fn apply_and_tell(
+async fn apply_and_report(
     client: &kube::Client,
     documents: &[Document],
     node_ports: Option<NodePorts>,
@@ -143,28 +143,28 @@ async fn apply_and_tell(
     ready: &str,
 ) -> Result<()> {
     if output == ReadyOutput::Text {
-        say(ready)?;
+        print_line(ready)?;
     }
     let mut applied = Vec::new();
     for document in documents {
         applied.push(manifest::apply(client, document).await?);
     }
     if output == ReadyOutput::Json {
-        say(ready)?;
+        print_line(ready)?;
         return std::future::pending().await;
     }
     let Some(node_ports) = node_ports else { return std::future::pending().await };
     // Side by side: one that never answers hides no other.
-    try_join_all(applied.iter().map(|object| tell(client, object, node_ports.clone()))).await?;
+    try_join_all(applied.iter().map(|object| report_service(client, object, node_ports.clone()))).await?;
     std::future::pending().await
 }
 
 /// Says where a Service answers on this machine, once it does.
-async fn tell(client: &kube::Client, object: &DynamicObject, node_ports: NodePorts) -> Result<()> {
+async fn report_service(client: &kube::Client, object: &DynamicObject, node_ports: NodePorts) -> Result<()> {
     if object.types.as_ref().is_none_or(|t| t.kind != "Service" || t.api_version != "v1") {
         return Ok(());
     }
-    let (namespace, name) = names(object);
+    let (namespace, name) = namespace_and_name(object);
     let service = Api::<Service>::namespaced(client.clone(), &namespace).get(&name).await?;
     let ports = service.spec.and_then(|s| s.ports).unwrap_or_default();
     let tcp = ports.iter().filter(|p| p.protocol.as_deref() != Some("UDP"));
@@ -172,26 +172,30 @@ async fn tell(client: &kube::Client, object: &DynamicObject, node_ports: NodePor
     if ports.is_empty() {
         return Ok(());
     }
-    has_endpoint(client, object).await?;
+    wait_for_endpoint(client, object).await?;
     let (address, mut states) = node_ports;
     let mut urls = Vec::new();
     for port in ports {
-        is_open(&mut states, port, &format!("{namespace}/{name}")).await?;
+        wait_for_node_port(&mut states, port, &format!("{namespace}/{name}")).await?;
         urls.push(format!("http://{address}:{port}/"));
     }
-    say(&format!("service {namespace}/{name}: {}", urls.join(" ")))
+    print_line(&format!("service {namespace}/{name}: {}", urls.join(" ")))
 }
 
 /// Waits until a node port is open. Where it cannot be opened, which may be because another
 /// cluster answers there, that is said, and the node goes on trying.
-async fn is_open(states: &mut watch::Receiver<NodePortStates>, port: u16, service: &str) -> Result<()> {
+async fn wait_for_node_port(
+    states: &mut watch::Receiver<NodePortStates>,
+    port: u16,
+    service: &str,
+) -> Result<()> {
     let mut told = false;
     loop {
         let state = states.borrow_and_update().get(&port).cloned();
         match state {
             Some(None) => return Ok(()),
             Some(Some(problem)) if !told => {
-                say(&format!("service {service} does not answer yet: {problem}"))?;
+                print_line(&format!("service {service} does not answer yet: {problem}"))?;
                 told = true;
             }
             _ => {}
@@ -203,10 +207,10 @@ async fn is_open(states: &mut watch::Receiver<NodePortStates>, port: u16, servic
 }
 
 /// Waits until the Service of that name has a ready endpoint.
-async fn has_endpoint(client: &kube::Client, service: &DynamicObject) -> Result<()> {
+async fn wait_for_endpoint(client: &kube::Client, service: &DynamicObject) -> Result<()> {
     use futures::StreamExt as _;
     use kube::runtime::WatchStreamExt as _;
-    let (namespace, name) = names(service);
+    let (namespace, name) = namespace_and_name(service);
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &namespace);
     let config = watcher::Config::default().labels(&format!("kubernetes.io/service-name={name}"));
     let mut changes = std::pin::pin!(watcher(slices, config).default_backoff().applied_objects());
@@ -221,12 +225,12 @@ async fn has_endpoint(client: &kube::Client, service: &DynamicObject) -> Result<
     Ok(())
 }
 
-fn names(object: &DynamicObject) -> (String, String) {
+fn namespace_and_name(object: &DynamicObject) -> (String, String) {
     let meta = &object.metadata;
     (meta.namespace.clone().unwrap_or_else(|| "default".into()), meta.name.clone().unwrap_or_default())
 }
 
-fn say(line: &str) -> Result<()> {
+fn print_line(line: &str) -> Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
     Ok(out.flush()?)

@@ -31,7 +31,7 @@ const BINDING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an archive that is saved may stall.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes of a refusal that are read.
-const REFUSAL_BYTES_MAX: usize = 64 << 10;
+const ERROR_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a file that are sent at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -56,7 +56,7 @@ struct Claim<'a> {
 impl<'a> Claim<'a> {
     async fn open(arguments: &'a VolumeArgs) -> Result<Self> {
         let path = arguments.cluster.kubeconfig_path();
-        let client = coracle_client::remote(&path, &crate::server::agent("volume")).await?;
+        let client = coracle_client::remote(&path, &crate::server::user_agent("volume")).await?;
         let options = KubeConfigOptions::default();
         let config =
             kube::Config::from_custom_kubeconfig(coracle_client::read_kubeconfig(&path)?, &options).await?;
@@ -67,7 +67,7 @@ impl<'a> Claim<'a> {
     /// The file appears only when it is whole.
     async fn save(&self, file: &Path) -> Result<()> {
         let (node, path) = self.volume().await?;
-        if let Some(pod) = self.user().await? {
+        if let Some(pod) = self.mounting_pod().await? {
             eprintln!(
                 "warning: pod {pod} uses the volume; files that it changes meanwhile may not fit together"
             );
@@ -76,13 +76,13 @@ impl<'a> Claim<'a> {
         let mut partial =
             tempfile::NamedTempFile::new_in(folder).with_context(|| folder.display().to_string())?;
         let mut body = self.send(Request::get(path).body(Body::empty())?).await?.into_body();
-        let broke_off = || format!("the archive broke off; the log of node {node} may say why");
+        let interrupted = || format!("the archive broke off; the log of node {node} may say why");
         while let Some(frame) =
-            tokio::time::timeout(STALL_TIMEOUT, body.frame()).await.with_context(broke_off)?
+            tokio::time::timeout(STALL_TIMEOUT, body.frame()).await.with_context(interrupted)?
         {
-            partial.write_all(&frame.with_context(broke_off)?.into_data().unwrap_or_default())?;
+            partial.write_all(&frame.with_context(interrupted)?.into_data().unwrap_or_default())?;
         }
-        let bytes = check(partial.path()).with_context(broke_off)?;
+        let bytes = verify_gzip(partial.path()).with_context(interrupted)?;
         partial.as_file().sync_all()?;
         partial.persist(file).with_context(|| file.display().to_string())?;
         println!(
@@ -94,17 +94,17 @@ impl<'a> Claim<'a> {
         Ok(())
     }
 
-    async fn restore(&self, file: &Path, wanted_node: Option<&str>, overwrite: bool) -> Result<()> {
-        check(file).with_context(|| format!("{} is no whole .tar.gz", file.display()))?;
-        if let Some(pod) = self.user().await? {
+    async fn restore(&self, file: &Path, requested_node: Option<&str>, overwrite: bool) -> Result<()> {
+        verify_gzip(file).with_context(|| format!("{} is no whole .tar.gz", file.display()))?;
+        if let Some(pod) = self.mounting_pod().await? {
             bail!("pod {pod} uses the volume: delete it, or scale its owner to zero");
         }
-        if let Some(node) = wanted_node {
+        if let Some(node) = requested_node {
             self.bind(node).await?;
         }
         let (node, path) = self.volume().await?;
         ensure!(
-            wanted_node.is_none_or(|wanted| wanted == node),
+            requested_node.is_none_or(|requested| requested == node),
             "the claim has its volume on node {node} already"
         );
         let path = format!("{path}?overwrite={overwrite}");
@@ -146,15 +146,15 @@ impl<'a> Claim<'a> {
     }
 
     /// A pod on a node that mounts the claim and has not ended.
-    async fn user(&self) -> Result<Option<String>> {
+    async fn mounting_pod(&self) -> Result<Option<String>> {
         let live =
             ListParams::default().fields("spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed");
         let pods = Api::<Pod>::namespaced(self.client.clone(), &self.namespace).list(&live).await?;
         let mounts = |pod: &Pod| {
-            let own = pod.metadata.name.as_deref().unwrap_or_default();
+            let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
             pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| {
                 volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.claim_name == self.name)
-                    || (volume.ephemeral.is_some() && format!("{own}-{}", volume.name) == self.name)
+                    || (volume.ephemeral.is_some() && format!("{pod_name}-{}", volume.name) == self.name)
             })
         };
         Ok(pods.into_iter().find(mounts).and_then(|pod| pod.metadata.name))
@@ -175,12 +175,12 @@ impl<'a> Claim<'a> {
         if status.is_success() {
             return Ok(response);
         }
-        let text = Limited::new(response.into_body(), REFUSAL_BYTES_MAX).collect().await;
+        let text = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
         let text = String::from_utf8_lossy(&text.unwrap_or_default().to_bytes()).into_owned();
-        let of_api = serde_json::from_str::<Value>(&text).unwrap_or_default();
+        let api_status = serde_json::from_str::<Value>(&text).unwrap_or_default();
         let advice =
             if status == http::StatusCode::CONFLICT { "; --overwrite replaces what it holds" } else { "" };
-        bail!("{}{advice}", of_api["message"].as_str().unwrap_or(text.trim()))
+        bail!("{}{advice}", api_status["message"].as_str().unwrap_or(text.trim()))
     }
 }
 
@@ -189,7 +189,7 @@ fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {
 }
 
 /// The size of a file whose gzip checksum is right.
-fn check(file: &Path) -> Result<u64> {
+fn verify_gzip(file: &Path) -> Result<u64> {
     let mut unpacked = flate2::bufread::GzDecoder::new(BufReader::new(std::fs::File::open(file)?));
     std::io::copy(&mut unpacked, &mut std::io::sink())?;
     Ok(file.metadata()?.len())

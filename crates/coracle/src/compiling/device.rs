@@ -16,19 +16,19 @@ use super::{PREFIX, SIGNATURE};
 /// How long a device waits for its code, behind all others of its fleet.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
 /// The longest pause before a master that is busy is asked again.
-const BUSY_PAUSE_MAX: Duration = Duration::from_secs(3);
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
 /// Bytes of code that are read.
 const CODE_BYTES_MAX: usize = 1 << 30;
 
 /// The master, as a device's compiler.
-pub(crate) struct Master {
+pub(crate) struct MasterCompiler {
     /// As the node.
     pub(crate) client: kube::Client,
     /// The cluster's authority, PEM.
     pub(crate) ca_pem: String,
 }
 
-impl RemoteCompiler for Master {
+impl RemoteCompiler for MasterCompiler {
     fn compile<'a>(
         &'a self,
         images: &'a Store,
@@ -43,40 +43,40 @@ impl RemoteCompiler for Master {
     }
 }
 
-impl Master {
+impl MasterCompiler {
     async fn fetch(&self, images: &Store, module: Digest, target: &str) -> Result<Vec<u8>> {
         let (path, mut is_sent) = (format!("{PREFIX}{module}/{target}"), false);
         loop {
-            let mut answer = self.ask(Request::get(&path).body(Vec::new())?).await?;
-            if answer.status() == StatusCode::NOT_FOUND && !is_sent {
+            let mut response = self.send(Request::get(&path).body(Vec::new())?).await?;
+            if response.status() == StatusCode::NOT_FOUND && !is_sent {
                 let images = images.clone();
                 let wasm = tokio::task::spawn_blocking(move || images.module(&module)).await??;
-                answer = self.ask(Request::put(&path).body(wasm.to_vec())?).await?;
-                is_sent = answer.status() == StatusCode::ACCEPTED;
+                response = self.send(Request::put(&path).body(wasm.to_vec())?).await?;
+                is_sent = response.status() == StatusCode::ACCEPTED;
             }
-            match answer.status() {
-                StatusCode::OK => return self.verified(answer, module, target),
+            match response.status() {
+                StatusCode::OK => return self.verify(response, module, target),
                 StatusCode::ACCEPTED => {}
                 StatusCode::TOO_MANY_REQUESTS => {
-                    tokio::time::sleep(BUSY_PAUSE_MAX.mul_f32(rand::random())).await
+                    tokio::time::sleep(BACKOFF_MAX.mul_f32(rand::random())).await
                 }
-                status => bail!("{status}: {}", String::from_utf8_lossy(answer.body())),
+                status => bail!("{status}: {}", String::from_utf8_lossy(response.body())),
             }
         }
     }
 
-    async fn ask(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>> {
+    async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>> {
         let (head, body) = self.client.send(request.map(Into::into)).await?.into_parts();
         let body = Limited::new(body, CODE_BYTES_MAX).collect().await.map_err(|error| anyhow!(error))?;
         Ok(Response::from_parts(head, body.to_bytes().into()))
     }
 
-    fn verified(&self, answer: Response<Vec<u8>>, module: Digest, target: &str) -> Result<Vec<u8>> {
-        let signature = hex::decode(answer.headers().get(SIGNATURE).context("the code is not signed")?)?;
-        let compiled = Compiled { module: module.as_bytes(), target, code: answer.body() };
+    fn verify(&self, response: Response<Vec<u8>>, module: Digest, target: &str) -> Result<Vec<u8>> {
+        let signature = hex::decode(response.headers().get(SIGNATURE).context("the code is not signed")?)?;
+        let compiled = Compiled { module: module.as_bytes(), target, code: response.body() };
         ensure!(compiled.is_signed(&signature, &self.ca_pem), "the code is not signed by this cluster");
         tracing::info!(%module, "a master has compiled this");
-        Ok(answer.into_body())
+        Ok(response.into_body())
     }
 }
 
@@ -97,8 +97,10 @@ mod tests {
                 let code = kube::client::Body::from(b"code".to_vec());
                 std::future::ready(Response::builder().header(SIGNATURE, &signature).body(code))
             });
-            let master =
-                Master { client: kube::Client::new(server, "default"), ca_pem: own.ca_pem().to_owned() };
+            let master = MasterCompiler {
+                client: kube::Client::new(server, "default"),
+                ca_pem: own.ca_pem().to_owned(),
+            };
             assert_eq!(master.compile(&images, module, "t").await.is_ok(), is_taken);
         }
     }

@@ -34,7 +34,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long a request waits for the compiler before it is told to ask again.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-type Answer = Result<Response<Body>, (StatusCode, String)>;
+type HandlerResult = Result<Response<Body>, (StatusCode, String)>;
 type Job = Shared<BoxFuture<'static, Result<(), String>>>;
 
 /// Compiles for devices. Touches no disk before the first one asks.
@@ -43,15 +43,15 @@ pub(crate) struct Compiler(Arc<Inner>);
 struct Inner {
     pki: Arc<Pki>,
     dir: PathBuf,
-    modules: Seats,
-    downloads: Seats,
-    turn: Semaphore,
+    modules: NodePermits,
+    downloads: NodePermits,
+    compile_slot: Semaphore,
     /// By module and target.
     jobs: Mutex<HashMap<(Digest, String), Job>>,
 }
 
 /// The code that a request is about.
-struct Order {
+struct CompileRequest {
     /// Who asks.
     node: String,
     module: Digest,
@@ -60,21 +60,21 @@ struct Order {
 }
 
 /// So many seats, of which a node gets one at a time: a stolen one cannot take them all.
-struct Seats {
+struct NodePermits {
     count: usize,
     /// A seat is free again when only this holds it.
     taken: Mutex<Vec<Arc<str>>>,
 }
 
-impl Seats {
+impl NodePermits {
     fn new(count: usize) -> Self {
         Self { count, taken: Mutex::default() }
     }
 
-    fn take(&self, node: &str) -> Option<Arc<str>> {
+    fn try_acquire(&self, node: &str) -> Option<Arc<str>> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        taken.retain(|seat| Arc::strong_count(seat) > 1);
-        if taken.len() >= self.count || taken.iter().any(|seat| **seat == *node) {
+        taken.retain(|permit| Arc::strong_count(permit) > 1);
+        if taken.len() >= self.count || taken.iter().any(|permit| **permit == *node) {
             return None;
         }
         taken.push(node.into());
@@ -97,25 +97,26 @@ impl AsRef<[u8]> for Download {
 impl Compiler {
     /// Signs as the authority of `pki`, and keeps code in `dir`.
     pub(crate) fn new(pki: Arc<Pki>, dir: PathBuf) -> Self {
-        let modules = Seats::new(MODULES_MAX);
+        let modules = NodePermits::new(MODULES_MAX);
         Self(Arc::new(Inner {
             pki,
             dir,
             modules,
-            downloads: Seats::new(DOWNLOADS_MAX),
-            turn: Semaphore::new(1),
+            downloads: NodePermits::new(DOWNLOADS_MAX),
+            compile_slot: Semaphore::new(1),
             jobs: Mutex::default(),
         }))
     }
 
-    async fn route(&self, access: Access<'_>, request: Request<Body>) -> Answer {
+    async fn route(&self, access: Access<'_>, request: Request<Body>) -> HandlerResult {
         if !access.user().in_group("system:nodes") {
             return Err((StatusCode::FORBIDDEN, "code is compiled for nodes only".to_owned()));
         }
-        let order = Order::parse(&access.user().name, request.uri().path()).map_err(unprocessable)?;
+        let compilation =
+            CompileRequest::parse(&access.user().name, request.uri().path()).map_err(unprocessable)?;
         match *request.method() {
-            Method::GET => Arc::clone(&self.0).get(order).await,
-            Method::PUT => Arc::clone(&self.0).put(order, request.into_body()).await,
+            Method::GET => Arc::clone(&self.0).get(compilation).await,
+            Method::PUT => Arc::clone(&self.0).put(compilation, request.into_body()).await,
             _ => Ok(StatusCode::METHOD_NOT_ALLOWED.into_response()),
         }
     }
@@ -126,16 +127,16 @@ impl Mount for Compiler {
         path.starts_with(PREFIX)
     }
 
-    fn answer<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
+    fn handle<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
         async move { self.route(access, request).await.into_response() }.boxed()
     }
 
-    fn refuse(&self) -> Response<Body> {
+    fn unauthorized(&self) -> Response<Body> {
         StatusCode::UNAUTHORIZED.into_response()
     }
 }
 
-impl Order {
+impl CompileRequest {
     fn parse(node: &str, path: &str) -> Result<Self, String> {
         let (module, target) =
             path.strip_prefix(PREFIX).and_then(|rest| rest.split_once('/')).unwrap_or_default();
@@ -154,23 +155,26 @@ impl Order {
 }
 
 impl Inner {
-    async fn get(self: Arc<Self>, order: Order) -> Answer {
-        let job = self.jobs().get(&order.key()).cloned();
+    async fn get(self: Arc<Self>, compilation: CompileRequest) -> HandlerResult {
+        let job = self.jobs().get(&compilation.key()).cloned();
         if let Some(job) = job {
             let Ok(outcome) = timeout(WAIT_MAX, job).await else {
                 return Ok(StatusCode::ACCEPTED.into_response());
             };
             outcome.map_err(unprocessable)?;
         }
-        let Some(permit) = self.downloads.take(&order.node) else {
+        let Some(permit) = self.downloads.try_acquire(&compilation.node) else {
             return Ok(StatusCode::TOO_MANY_REQUESTS.into_response());
         };
         let signed = move || {
-            let Some(code) = self.cache()?.get(&order.module, order.target.key()) else {
+            let Some(code) = self.cache()?.get(&compilation.module, compilation.target.key()) else {
                 return Ok(StatusCode::NOT_FOUND.into_response());
             };
-            let compiled =
-                Compiled { module: order.module.as_bytes(), target: &order.target_name, code: &code };
+            let compiled = Compiled {
+                module: compilation.module.as_bytes(),
+                target: &compilation.target_name,
+                code: &code,
+            };
             let signature = compiled.sign(&self.pki).map_err(|error| error.to_string())?;
             Ok(([(SIGNATURE, hex::encode(signature))], Bytes::from_owner(Download { code, _permit: permit }))
                 .into_response())
@@ -178,22 +182,22 @@ impl Inner {
         blocking(signed).await.map_err(|why| (StatusCode::INTERNAL_SERVER_ERROR, why))
     }
 
-    async fn put(self: Arc<Self>, order: Order, body: Body) -> Answer {
-        let Some(permit) = self.modules.take(&order.node) else {
+    async fn put(self: Arc<Self>, compilation: CompileRequest, body: Body) -> HandlerResult {
+        let Some(permit) = self.modules.try_acquire(&compilation.node) else {
             return Ok(StatusCode::TOO_MANY_REQUESTS.into_response());
         };
         let wasm = timeout(UPLOAD_TIMEOUT, to_bytes(body, MODULE_BYTES_MAX)).await;
         let wasm = wasm.map_err(unprocessable)?.map_err(unprocessable)?;
         let hashed = wasm.clone();
-        if blocking(move || Ok(Digest::of(&hashed))).await != Ok(order.module) {
+        if blocking(move || Ok(Digest::of(&hashed))).await != Ok(compilation.module) {
             return Err(unprocessable("this is not the module of that digest"));
         }
         let this = Arc::clone(&self);
-        self.jobs().entry(order.key()).or_insert_with(|| {
+        self.jobs().entry(compilation.key()).or_insert_with(|| {
             // In a task, which goes on when the device's link breaks.
             let task = tokio::spawn(async move {
-                let (key, _permit) = (order.key(), permit);
-                let outcome = Arc::clone(&this).compile(order, wasm).await;
+                let (key, _permit) = (compilation.key(), permit);
+                let outcome = Arc::clone(&this).compile(compilation, wasm).await;
                 this.jobs().remove(&key);
                 outcome
             });
@@ -202,15 +206,17 @@ impl Inner {
         Ok(StatusCode::ACCEPTED.into_response())
     }
 
-    async fn compile(self: Arc<Self>, order: Order, wasm: Bytes) -> Result<(), String> {
+    async fn compile(self: Arc<Self>, compilation: CompileRequest, wasm: Bytes) -> Result<(), String> {
         let code = {
-            let _turn = self.turn.acquire().await;
-            timeout(COMPILE_TIMEOUT, order.target.compile(&wasm))
+            let _slot = self.compile_slot.acquire().await;
+            timeout(COMPILE_TIMEOUT, compilation.target.compile(&wasm))
                 .await
                 .map_err(|_| "it takes too long to compile")??
         };
         blocking(move || {
-            self.cache()?.put(&order.module, order.target.key(), &code).map_err(|error| error.to_string())
+            self.cache()?
+                .put(&compilation.module, compilation.target.key(), &code)
+                .map_err(|error| error.to_string())
         })
         .await
     }
@@ -225,11 +231,11 @@ impl Inner {
 }
 
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+    task: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    spawn_blocking(work).await.map_err(|error| error.to_string())?
+    spawn_blocking(task).await.map_err(|error| error.to_string())?
 }
 
-fn unprocessable(why: impl ToString) -> (StatusCode, String) {
-    (StatusCode::UNPROCESSABLE_ENTITY, why.to_string())
+fn unprocessable(error: impl ToString) -> (StatusCode, String) {
+    (StatusCode::UNPROCESSABLE_ENTITY, error.to_string())
 }

@@ -13,7 +13,7 @@
 mod device;
 mod master;
 
-pub(crate) use device::Master;
+pub(crate) use device::MasterCompiler;
 pub(crate) use master::Compiler;
 
 const PREFIX: &str = "/coracle/v1/code/";

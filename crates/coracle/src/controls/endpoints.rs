@@ -102,13 +102,13 @@ impl TestTools {
 
     fn active(&self) -> ActiveFaults {
         let (api, webhooks) = self.faults.list();
-        ActiveFaults { nodes_down: self.switches.off(), api, webhooks }
+        ActiveFaults { nodes_down: self.switches.powered_off(), api, webhooks }
     }
 
     async fn clear(&self) -> ActiveFaults {
         self.faults.clear();
         let off: Vec<Switch> =
-            self.switches.off().iter().filter_map(|name| self.switches.get(name)).collect();
+            self.switches.powered_off().iter().filter_map(|name| self.switches.get(name)).collect();
         join_all(off.iter().map(Switch::turn_on)).await;
         self.active()
     }
@@ -129,7 +129,7 @@ impl Extension for Endpoint {
         self.path
     }
 
-    fn answer(
+    fn handle(
         &self,
         method: Method,
         _: UserInfo,
@@ -137,7 +137,7 @@ impl Extension for Endpoint {
     ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>> {
         let tools = &self.tools;
         Box::pin(async move {
-            let answer = match (self.path, method) {
+            let response = match (self.path, method) {
                 (FAULTS, Method::GET) => json!(tools.active()),
                 (FAULTS, Method::POST) => {
                     let fault = serde_json::from_value(body)
@@ -155,7 +155,7 @@ impl Extension for Endpoint {
                 }
                 _ => return Err(Status::method_unknown()),
             };
-            Ok((StatusCode::OK, answer))
+            Ok((StatusCode::OK, response))
         })
     }
 }

@@ -147,7 +147,7 @@ impl Controls {
         let request = http::Request::builder().method(method).uri(path);
         let request = request.header(http::header::CONTENT_TYPE, "application/json").body(body)?;
         match self.0.request_text(request).await {
-            Ok(answer) => Ok(serde_json::from_str(&answer)?),
+            Ok(response) => Ok(serde_json::from_str(&response)?),
             // An object that is not found is named.
             Err(kube::Error::Api(status))
                 if status.code == 404 && status.details.as_ref().is_none_or(|it| it.name.is_empty()) =>

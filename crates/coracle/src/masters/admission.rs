@@ -25,7 +25,7 @@ pub const PATH: &str = "/coracle/v1/masters";
 /// What a new master tells.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Request {
+pub(crate) struct JoinRequest {
     /// What people call it.
     pub(crate) name: String,
     /// `ip:port` where its peers reach it.
@@ -35,7 +35,7 @@ pub(crate) struct Request {
 /// What it is told.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Answer {
+pub(crate) struct JoinResponse {
     /// Its id in the store, hexadecimal.
     pub(crate) member_id: String,
     /// The cluster's keys.
@@ -43,13 +43,13 @@ pub(crate) struct Answer {
 }
 
 /// Admits masters.
-pub struct Admission {
+pub struct MembershipApi {
     store: Arc<Embedded>,
     pki: Arc<Pki>,
     has_peers: bool,
 }
 
-impl Admission {
+impl MembershipApi {
     /// For the store of a master that listens for others, if it `has_peers`.
     pub(crate) fn new(store: Arc<Embedded>, pki: Arc<Pki>, has_peers: bool) -> Self {
         Self { store, pki, has_peers }
@@ -59,38 +59,39 @@ impl Admission {
     ///
     /// # Errors
     /// When the request is not sound, or the store refuses.
-    pub(crate) async fn admit(&self, request: &Request) -> Result<Answer, Status> {
+    pub(crate) async fn add_learner(&self, request: &JoinRequest) -> Result<JoinResponse, Status> {
         if !self.has_peers {
-            let why = "this master does not listen for others: start it with `coracle server`";
-            return Err(Status::bad_request(why));
+            let message = "this master does not listen for others: start it with `coracle server`";
+            return Err(Status::bad_request(message));
         }
-        if let Some(why) = names::dns1123_subdomain(&request.name).first() {
-            return Err(Status::bad_request(format!("name {:?}: {why}", request.name)));
+        if let Some(message) = names::dns1123_subdomain(&request.name).first() {
+            return Err(Status::bad_request(format!("name {:?}: {message}", request.name)));
         }
         let address: Option<SocketAddr> = request.peer_address.parse().ok();
         if address.is_none_or(|a| a.port() == 0 || a.ip().is_unspecified()) {
-            let why = format!("peerAddress {:?} is no address that others can dial", request.peer_address);
-            return Err(Status::bad_request(why));
+            let message =
+                format!("peerAddress {:?} is no address that others can dial", request.peer_address);
+            return Err(Status::bad_request(message));
         }
         let members = self.store.members();
-        let known = members.iter().find(|member| member.peer_address == request.peer_address);
-        let id = match known {
+        let existing = members.iter().find(|member| member.peer_address == request.peer_address);
+        let id = match existing {
             Some(member) if member.name == request.name && member.is_learner => member.id,
             Some(member) => {
-                let why = format!("{} is the address of master {:?}", member.peer_address, member.name);
-                return Err(Status::failure(409, "AlreadyExists", why));
+                let message = format!("{} is the address of master {:?}", member.peer_address, member.name);
+                return Err(Status::failure(409, "AlreadyExists", message));
             }
             None => {
                 let added = self.store.member_add(None, &request.name, &request.peer_address).await;
-                added.map_err(|error| refused(&error))?.id
+                added.map_err(|error| to_status(&error))?.id
             }
         };
         tracing::info!(name = request.name, address = request.peer_address, "a master joins");
-        Ok(Answer { member_id: format!("{id:x}"), keys: self.pki.keys() })
+        Ok(JoinResponse { member_id: format!("{id:x}"), keys: self.pki.keys() })
     }
 }
 
-impl Admission {
+impl MembershipApi {
     fn list(&self) -> Value {
         let leader = self.store.leader();
         let masters: Vec<Value> = self
@@ -119,17 +120,17 @@ impl Admission {
         let id = body.get("memberId").and_then(Value::as_str);
         let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
         let id = id.ok_or_else(|| Status::bad_request("memberId is no id of a master"))?;
-        self.store.member_remove(id).await.map_err(|error| refused(&error))
+        self.store.member_remove(id).await.map_err(|error| to_status(&error))
     }
 }
 
-impl fmt::Debug for Admission {
+impl fmt::Debug for MembershipApi {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Admission").finish_non_exhaustive()
     }
 }
 
-fn refused(error: &Error) -> Status {
+fn to_status(error: &Error) -> Status {
     match error {
         Error::NoLeader | Error::LeaderChanged | Error::Timeout => {
             Status::failure(503, "ServiceUnavailable", format!("{error}; try again"))
@@ -140,12 +141,12 @@ fn refused(error: &Error) -> Status {
     }
 }
 
-impl Extension for Admission {
+impl Extension for MembershipApi {
     fn path(&self) -> &str {
         PATH
     }
 
-    fn answer(
+    fn handle(
         &self,
         method: Method,
         _user: UserInfo,
@@ -158,11 +159,11 @@ impl Extension for Admission {
                 Method::POST => {}
                 _ => return Err(Status::method_unknown()),
             }
-            let request: Request =
+            let request: JoinRequest =
                 serde_json::from_value(body).map_err(|e| Status::bad_request(e.to_string()))?;
-            let answer = self.admit(&request).await?;
-            let answer = serde_json::to_value(answer).map_err(Status::internal)?;
-            Ok((StatusCode::CREATED, answer))
+            let response = self.add_learner(&request).await?;
+            let response = serde_json::to_value(response).map_err(Status::internal)?;
+            Ok((StatusCode::CREATED, response))
         })
     }
 }

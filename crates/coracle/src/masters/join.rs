@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::admission::{Admission, Answer, PATH, Request};
+use super::admission::{JoinRequest, JoinResponse, MembershipApi, PATH};
 use super::token::JoinToken;
 
 /// Longest time that one attempt may take.
@@ -24,59 +24,62 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Attempts while the cluster has no leader or another master is being added.
 const ATTEMPTS_MAX: usize = 10;
 /// Pause between attempts.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Longest answer that is read, in bytes.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// Port of a URL that names none.
 const PORT_DEFAULT: u16 = 6443;
 
 /// Who lets this master in.
 #[derive(Clone)]
-pub enum Invitation {
+pub enum JoinTarget {
     /// A master elsewhere.
     Url(String, JoinToken),
     /// A master of this process.
-    Here(Arc<Admission>),
+    InProcess(Arc<MembershipApi>),
 }
 
 /// Asks to be admitted.
 ///
 /// # Errors
 /// When no master answers, the token is refused, or the answer is not what it should be.
-pub(crate) async fn join(invitation: &Invitation, request: &Request) -> Result<Answer> {
-    let (url, token) = match invitation {
-        Invitation::Here(admission) => {
-            let admitted = admission.admit(request).await;
+pub(crate) async fn join(join_target: &JoinTarget, request: &JoinRequest) -> Result<JoinResponse> {
+    let (url, token) = match join_target {
+        JoinTarget::InProcess(api) => {
+            let admitted = api.add_learner(request).await;
             return admitted.map_err(|status| anyhow::anyhow!(status.message));
         }
-        Invitation::Url(url, token) => (url, token),
+        JoinTarget::Url(url, token) => (url, token),
     };
     let target: Uri = url.parse().with_context(|| format!("{url:?} is no URL"))?;
     if target.scheme() != Some(&Scheme::HTTPS) {
         bail!("{url:?} is no URL of a master: it begins with https://");
     }
     let authority = target.authority().with_context(|| format!("{url:?} names no host"))?.clone();
-    let mut last = None;
+    let mut last_error = None;
     for _ in 0..ATTEMPTS_MAX {
-        let attempt = tokio::time::timeout(ATTEMPT_TIMEOUT, ask(&authority, token, request)).await;
+        let attempt =
+            tokio::time::timeout(ATTEMPT_TIMEOUT, send_join_request(&authority, token, request)).await;
         match attempt.unwrap_or_else(|_| bail!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())) {
-            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Ok(response)) => return Ok(response),
             Ok(Err(status)) if status.code != 503 => {
                 bail!("{url} does not admit this master: {}", status.message)
             }
-            Ok(Err(status)) => last = Some(anyhow::anyhow!(status.message)),
+            Ok(Err(status)) => last_error = Some(anyhow::anyhow!(status.message)),
             Err(error) => return Err(error.context(format!("joining by {url}"))),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-    Err(last.unwrap_or_else(|| anyhow::anyhow!("no attempt was made")).context(format!("joining by {url}")))
+    Err(last_error
+        .unwrap_or_else(|| anyhow::anyhow!("no attempt was made"))
+        .context(format!("joining by {url}")))
 }
 
-async fn ask(
+async fn send_join_request(
     authority: &Authority,
     token: &JoinToken,
-    request: &Request,
-) -> Result<std::result::Result<Answer, Status>> {
+    request: &JoinRequest,
+) -> Result<std::result::Result<JoinResponse, Status>> {
     let (host, port) = (authority.host(), authority.port_u16().unwrap_or(PORT_DEFAULT));
     let stream = connect(host, port, token).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -85,14 +88,14 @@ async fn ask(
             tracing::debug!(%error, "the connection for joining ended");
         }
     });
-    let question = http::Request::post(PATH)
+    let http_request = http::Request::post(PATH)
         .header(HOST, authority.as_str())
         .header(AUTHORIZATION, format!("Bearer {}", token.bearer()))
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(serde_json::to_vec(request)?)))?;
-    let response = sender.send_request(question).await?;
+    let response = sender.send_request(http_request).await?;
     let code = response.status();
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
     let body = body.map_err(|e| anyhow::anyhow!("its answer cannot be read: {e}"))?.to_bytes();
     if code.is_success() {
         return Ok(Ok(serde_json::from_slice(&body).context("its answer is not understood")?));
@@ -107,10 +110,11 @@ async fn ask(
 /// When it cannot be reached, or is another.
 pub(crate) async fn connect(host: &str, port: u16, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
     let url = format!("https://{host}:{port}").parse().context("its address")?;
-    let stream =
-        coracle_uplink::connect(url, coracle_uplink::SILENCE_MAX).await.context("it cannot be reached")?;
+    let stream = coracle_uplink::connect(url, coracle_uplink::DEAD_PEER_TIMEOUT)
+        .await
+        .context("it cannot be reached")?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.authority)?));
+    let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.ca_fingerprint)?));
     let name = ServerName::try_from(host.to_owned()).context("its name")?;
     let connected = connector.connect(name, stream).await;
     connected.context("it is not the master that the token was made by (or not a Coracle master)")

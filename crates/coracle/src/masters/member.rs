@@ -8,11 +8,11 @@ use coracle_store::{Embedded, Error, MemberInfo, Role};
 use crate::progress::Progress;
 
 /// How often a learner asks to vote.
-const PAUSE: Duration = Duration::from_millis(100);
+const PROMOTE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a majority before the user is told, again and again.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(5);
+const QUORUM_WAIT: Duration = Duration::from_secs(5);
 /// How often the user is told how far it is.
-const TELL_EVERY: u32 = 10;
+const REPORT_EVERY: u32 = 10;
 
 /// Waits until this master votes, and the others know where it is; at once if all is so.
 ///
@@ -22,7 +22,7 @@ pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progr
     promote(store, progress).await?;
     // A majority of the masters may be started later than this one.
     loop {
-        match store.ready(MAJORITY_PATIENCE).await {
+        match store.ready(QUORUM_WAIT).await {
             Ok(()) => break,
             Err(Error::NoLeader | Error::LeaderChanged | Error::Timeout) => {
                 progress.done("waiting for a majority of the masters");
@@ -33,8 +33,8 @@ pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progr
     let members = store.members();
     let stale = |member: &MemberInfo| member.id == store.member_id() && member.peer_address != peer_address;
     if members.iter().any(stale) {
-        let told = store.member_update(store.member_id(), peer_address).await;
-        told.context("the other masters are not told this master's new address")?;
+        let updated = store.member_update(store.member_id(), peer_address).await;
+        updated.context("the other masters are not told this master's new address")?;
     }
     Ok(())
 }
@@ -42,34 +42,36 @@ pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progr
 async fn promote(store: &Embedded, progress: Progress) -> Result<()> {
     let state = store.progress();
     for round in 0_u32.. {
-        let now = *state.borrow();
-        match now.role {
+        let current = *state.borrow();
+        match current.role {
             Role::Voter | Role::Leader => return Ok(()),
             Role::Removed => {
                 bail!("this master was removed from its cluster; start it on a new data directory")
             }
             Role::Waiting | Role::Learner => {}
         }
-        if round > 0 && round.is_multiple_of(TELL_EVERY) {
-            tell(&now, progress);
+        if round > 0 && round.is_multiple_of(REPORT_EVERY) {
+            report_catch_up(&current, progress);
         }
-        if now.role == Role::Learner {
+        if current.role == Role::Learner {
             match store.member_promote(store.member_id()).await {
                 Ok(())
                 | Err(Error::LearnerNotReady | Error::NoLeader | Error::LeaderChanged | Error::Timeout) => {}
                 Err(error) => return Err(error).context("this master does not get a vote"),
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(PROMOTE_INTERVAL).await;
     }
     Ok(())
 }
 
-fn tell(now: &coracle_store::Progress, progress: Progress) {
+fn report_catch_up(current: &coracle_store::Progress, progress: Progress) {
     let percent = |done: u64, all: u64| done.saturating_mul(100).checked_div(all);
-    if let Some(share) = percent(now.snapshot_bytes, now.snapshot_bytes_total).filter(|share| *share < 100) {
+    if let Some(share) =
+        percent(current.snapshot_bytes, current.snapshot_bytes_total).filter(|share| *share < 100)
+    {
         progress.done(&format!("catching up: {share}% of a snapshot"));
-    } else if let Some(share) = percent(now.applied, now.committed) {
+    } else if let Some(share) = percent(current.applied, current.committed) {
         progress.done(&format!("catching up: {share}% of the log"));
     } else {
         progress.done("waiting for the leader");

@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result};
 use coracle_pki::{Keys, Pki};
 use coracle_store::PeerConfig;
 
-use super::admission::Request;
-use super::join::{Invitation, join};
-use super::peers::Peers;
-use super::record::Record;
+use super::admission::JoinRequest;
+use super::join::{JoinTarget, join};
+use super::peers::PeerListener;
+use super::record::MemberRecord;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
 
@@ -26,17 +26,17 @@ pub struct PeerAddress {
 
 /// How a master stands to others.
 #[derive(Clone, Default)]
-pub enum Masters {
+pub enum Peering {
     /// It is the only one.
     #[default]
     Alone,
     /// It listens for others.
     Peers(PeerAddress),
     /// It listens for others and, the first time, asks one of them to be admitted.
-    Join(PeerAddress, Invitation),
+    Join(PeerAddress, JoinTarget),
 }
 
-impl std::fmt::Debug for Masters {
+impl std::fmt::Debug for Peering {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Alone => f.write_str("Alone"),
@@ -50,7 +50,7 @@ impl std::fmt::Debug for Masters {
 pub(crate) struct Membership {
     pub(crate) pki: Arc<Pki>,
     /// `None` for one that was always alone.
-    pub(crate) record: Option<Record>,
+    pub(crate) record: Option<MemberRecord>,
     pub(crate) peers: Option<PeerConfig>,
     /// Certificates that it shows.
     pub(crate) renewals: Renewals,
@@ -67,26 +67,29 @@ impl Membership {
         dir: &Path,
         ephemeral: bool,
         name: &str,
-        masters: &Masters,
+        peering: &Peering,
         shares_store: bool,
-        given: Option<&Keys>,
+        snapshot_keys: Option<&Keys>,
         progress: Progress,
     ) -> Result<Self> {
-        let keys = (!ephemeral).then(|| dir.join("pki"));
-        let load =
-            || given.map_or_else(|| Pki::load_or_create(keys.as_deref()), Pki::from_keys).map(Arc::new);
-        let known = if ephemeral { None } else { Record::load(dir)? };
-        let peers = match (masters, &known) {
-            (Masters::Peers(address) | Masters::Join(address, _), _) => Some(bind(*address, known.as_ref())?),
+        let pki_dir = (!ephemeral).then(|| dir.join("pki"));
+        let load = || {
+            snapshot_keys
+                .map_or_else(|| Pki::load_or_create(pki_dir.as_deref()), Pki::from_keys)
+                .map(Arc::new)
+        };
+        let saved = if ephemeral { None } else { MemberRecord::load(dir)? };
+        let peers = match (peering, &saved) {
+            (Peering::Peers(address) | Peering::Join(address, _), _) => Some(bind(*address, saved.as_ref())?),
             // It has others, whatever it is told: its store needs them.
-            (Masters::Alone, Some(record)) if !record.peer_address.is_empty() => Some(rebind(record)?),
-            (Masters::Alone, _) => None,
+            (Peering::Alone, Some(record)) if !record.peer_address.is_empty() => Some(rebind(record)?),
+            (Peering::Alone, _) => None,
         };
         let Some(peers) = peers else {
             let pki = load()?;
-            let mut record = known;
+            let mut record = saved;
             if shares_store && record.is_none() {
-                let new = record.insert(Record::new(name));
+                let new = record.insert(MemberRecord::new(name));
                 if !ephemeral {
                     new.save(dir)?;
                 }
@@ -94,51 +97,51 @@ impl Membership {
             return Ok(Self { pki, record, peers: None, renewals: Renewals::default() });
         };
         let address = peers.address()?;
-        let (pki, record) = match (masters, known) {
+        let (pki, record) = match (peering, saved) {
             (_, Some(record)) => (load()?, record),
-            (Masters::Join(_, invitation), None) => {
-                let request = Request { name: name.to_owned(), peer_address: address };
-                let answer = join(invitation, &request).await?;
+            (Peering::Join(_, join_target), None) => {
+                let request = JoinRequest { name: name.to_owned(), peer_address: address };
+                let response = join(join_target, &request).await?;
                 progress.done("admitted by a master");
                 let member_id =
-                    u64::from_str_radix(&answer.member_id, 16).context("the member id is none")?;
-                let pki = match &keys {
-                    Some(keys) => {
-                        Pki::import(keys, &answer.keys)?;
+                    u64::from_str_radix(&response.member_id, 16).context("the member id is none")?;
+                let pki = match &pki_dir {
+                    Some(pki_dir) => {
+                        Pki::import(pki_dir, &response.keys)?;
                         load()?
                     }
-                    None => Arc::new(Pki::from_keys(&answer.keys)?),
+                    None => Arc::new(Pki::from_keys(&response.keys)?),
                 };
                 let peer_address = request.peer_address;
-                (pki, Record { member_id, name: request.name, peer_address, joined: true })
+                (pki, MemberRecord { member_id, name: request.name, peer_address, joined: true })
             }
-            (_, None) => (load()?, Record::first(&dir.join("store"), name, address)),
+            (_, None) => (load()?, MemberRecord::bootstrap(&dir.join("store"), name, address)),
         };
         if !ephemeral {
             record.save(dir)?;
         }
         let mut renewals = Renewals::default();
-        let peers = peers.open(&pki, record.member_id, &mut renewals)?;
+        let peers = peers.into_config(&pki, record.member_id, &mut renewals)?;
         Ok(Self { pki, record: Some(record), peers: Some(peers), renewals })
     }
 
     /// What this master is called in claims that outlive it.
     pub(crate) fn owner(&self) -> String {
-        format!("{:x}", self.record.as_ref().map_or(Record::FIRST_MEMBER, |record| record.member_id))
+        format!("{:x}", self.record.as_ref().map_or(MemberRecord::FIRST_MEMBER, |record| record.member_id))
     }
 }
 
 /// Listens where it is told to; a port that was chosen before is kept.
-fn bind(address: PeerAddress, known: Option<&Record>) -> Result<Peers> {
+fn bind(address: PeerAddress, saved: Option<&MemberRecord>) -> Result<PeerListener> {
     let mut listen = address.listen;
-    if let Some(record) = known.filter(|_| listen.port() == 0) {
+    if let Some(record) = saved.filter(|_| listen.port() == 0) {
         listen.set_port(record.peer_port());
     }
-    Peers::bind(listen, address.advertise)
+    PeerListener::bind(listen, address.advertise)
 }
 
 /// Listens where it did before.
-fn rebind(record: &Record) -> Result<Peers> {
+fn rebind(record: &MemberRecord) -> Result<PeerListener> {
     let address: SocketAddr = record.peer_address.parse().context("the record of this master is damaged")?;
-    Peers::bind(address, address.ip())
+    PeerListener::bind(address, address.ip())
 }

@@ -14,14 +14,14 @@ mod peers;
 mod record;
 mod token;
 
-pub use admission::{Admission, PATH};
-pub use join::Invitation;
-pub use membership::{Masters, PeerAddress};
+pub use admission::{MembershipApi, PATH};
+pub use join::JoinTarget;
+pub use membership::{PeerAddress, Peering};
 pub use token::JoinToken;
 
 pub(crate) use fabric::claim as claim_fabric_ip;
 pub(crate) use join::connect;
 pub(crate) use member::wait_until_voter;
 pub(crate) use membership::Membership;
-pub(crate) use record::Record;
-pub(crate) use token::GROUP;
+pub(crate) use record::MemberRecord;
+pub(crate) use token::MASTERS_GROUP;

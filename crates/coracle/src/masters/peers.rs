@@ -15,24 +15,24 @@ use crate::renewals::Renewals;
 
 /// Where a port is chosen that a master keeps: below those that the system gives to whoever connects or listens
 /// anywhere (from 32768 on), and below node ports (from 30000 on).
-const KEPT_PORTS: Range<u16> = 20_000..30_000;
+const STABLE_PORTS: Range<u16> = 20_000..30_000;
 /// Ports that are tried before the system chooses one after all.
 const PORT_TRIES: usize = 100;
 
 /// A bound peer port.
 #[derive(Debug)]
-pub(crate) struct Peers {
+pub(crate) struct PeerListener {
     listener: TcpListener,
     advertise: IpAddr,
 }
 
-impl Peers {
+impl PeerListener {
     /// Listens on `listen` (port 0 chooses one that can be kept); peers are told `advertise`.
     ///
     /// # Errors
     /// When the port is taken.
     pub(crate) fn bind(listen: SocketAddr, advertise: IpAddr) -> Result<Self> {
-        let chosen = if listen.port() == 0 { free_port(listen.ip()) } else { None };
+        let chosen = if listen.port() == 0 { bind_stable_port(listen.ip()) } else { None };
         let listener = chosen.map_or_else(|| TcpListener::bind(listen), Ok).with_context(|| {
             format!("cannot listen for other masters on {listen}: choose another with --peer-port, or stop what uses it")
         })?;
@@ -53,7 +53,12 @@ impl Peers {
     ///
     /// # Errors
     /// When no certificate can be made.
-    pub(crate) fn open(self, pki: &Arc<Pki>, member_id: u64, renewals: &mut Renewals) -> Result<PeerConfig> {
+    pub(crate) fn into_config(
+        self,
+        pki: &Arc<Pki>,
+        member_id: u64,
+        renewals: &mut Renewals,
+    ) -> Result<PeerConfig> {
         let address = self.address()?;
         let request = CertRequest {
             cn: format!("system:coracle:master:{member_id:x}"),
@@ -61,7 +66,7 @@ impl Peers {
             sans: vec![self.advertise.to_string()],
             usage: Usage::Both,
         };
-        let identity = renewals.issued_by(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
+        let identity = renewals.issue_with(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
         let server = Arc::new(tls::mutual_server_as(&identity, pki.peer_ca_pem())?);
         let client = Arc::new(tls::client_as(Some(&identity), pki.peer_ca_pem())?);
         let listener =
@@ -71,8 +76,8 @@ impl Peers {
 }
 
 /// Listens on a port that will be free when this master comes back to it, if there is one.
-fn free_port(address: IpAddr) -> Option<TcpListener> {
-    let mut ports = std::iter::repeat_with(|| rand::random_range(KEPT_PORTS)).take(PORT_TRIES);
+fn bind_stable_port(address: IpAddr) -> Option<TcpListener> {
+    let mut ports = std::iter::repeat_with(|| rand::random_range(STABLE_PORTS)).take(PORT_TRIES);
     ports.find_map(|port| TcpListener::bind((address, port)).ok())
 }
 
@@ -85,11 +90,11 @@ mod tests {
     #[test]
     fn a_chosen_port_is_one_that_can_be_kept() {
         let here = IpAddr::from(Ipv4Addr::LOCALHOST);
-        let peers = Peers::bind((here, 0).into(), here).unwrap();
+        let peers = PeerListener::bind((here, 0).into(), here).unwrap();
         let address: SocketAddr = peers.address().unwrap().parse().unwrap();
-        assert!(KEPT_PORTS.contains(&address.port()), "{address}");
+        assert!(STABLE_PORTS.contains(&address.port()), "{address}");
         // It is free again as soon as the master has ended.
         drop(peers);
-        Peers::bind(address, here).unwrap();
+        PeerListener::bind(address, here).unwrap();
     }
 }

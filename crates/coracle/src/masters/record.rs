@@ -11,7 +11,7 @@ const FILE: &str = "master.json";
 /// Who this master is. Written once, before the store is opened, and the same at every start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Record {
+pub(crate) struct MemberRecord {
     /// Its id in the store.
     pub(crate) member_id: u64,
     /// What people call it.
@@ -22,7 +22,7 @@ pub(crate) struct Record {
     pub(crate) joined: bool,
 }
 
-impl Record {
+impl MemberRecord {
     /// Id of the member of a store that was made without a record.
     pub(crate) const FIRST_MEMBER: u64 = 1;
 
@@ -33,7 +33,7 @@ impl Record {
     }
 
     /// The record of a master that begins a cluster, or goes on with one that had no peers.
-    pub(crate) fn first(store: &Path, name: &str, peer_address: String) -> Self {
+    pub(crate) fn bootstrap(store: &Path, name: &str, peer_address: String) -> Self {
         let mut record = Self { peer_address, ..Self::new(name) };
         if store.exists() {
             record.member_id = Self::FIRST_MEMBER;
@@ -87,18 +87,21 @@ mod tests {
     #[test]
     fn a_record_is_found_again() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Record::load(dir.path()).unwrap(), None);
-        let record = Record::first(&dir.path().join("store"), "m", "127.0.0.1:2380".into());
+        assert_eq!(MemberRecord::load(dir.path()).unwrap(), None);
+        let record = MemberRecord::bootstrap(&dir.path().join("store"), "m", "127.0.0.1:2380".into());
         assert_ne!(record.member_id, 0);
         record.save(dir.path()).unwrap();
-        assert_eq!(Record::load(dir.path()).unwrap().unwrap(), record);
+        assert_eq!(MemberRecord::load(dir.path()).unwrap().unwrap(), record);
         assert_eq!(record.peer_port(), 2380);
     }
 
     #[test]
     fn a_store_without_a_record_keeps_its_member() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Record::first(dir.path(), "m", String::new()).member_id, Record::FIRST_MEMBER);
+        assert_eq!(
+            MemberRecord::bootstrap(dir.path(), "m", String::new()).member_id,
+            MemberRecord::FIRST_MEMBER
+        );
     }
 
     #[test]
@@ -106,7 +109,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for text in ["", "{}", r#"{"memberId":0,"name":"","peerAddress":"","joined":false}"#] {
             std::fs::write(dir.path().join(FILE), text).unwrap();
-            assert!(format!("{:#}", Record::load(dir.path()).unwrap_err()).contains(FILE), "{text}");
+            assert!(format!("{:#}", MemberRecord::load(dir.path()).unwrap_err()).contains(FILE), "{text}");
         }
     }
 }

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rand::Rng as _;
 
 /// The group of those who may join as masters.
-pub(crate) const GROUP: &str = "system:bootstrappers:coracle:masters";
+pub(crate) const MASTERS_GROUP: &str = "system:bootstrappers:coracle:masters";
 const VERSION: &str = "c1";
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 const ID_CHARS: usize = 6;
@@ -23,7 +23,7 @@ const SECRET_CHARS: usize = 16;
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// Fingerprint of the cluster's authority.
-    pub(crate) authority: [u8; 32],
+    pub(crate) ca_fingerprint: [u8; 32],
     /// Its public half.
     pub(crate) id: String,
     /// Its secret half.
@@ -32,8 +32,8 @@ pub struct JoinToken {
 
 impl JoinToken {
     /// A new one, not stored anywhere yet.
-    pub(crate) fn random(authority: [u8; 32]) -> Self {
-        Self { authority, id: random_text(ID_CHARS), secret: random_text(SECRET_CHARS) }
+    pub(crate) fn random(ca_fingerprint: [u8; 32]) -> Self {
+        Self { ca_fingerprint, id: random_text(ID_CHARS), secret: random_text(SECRET_CHARS) }
     }
 
     /// What the API server is shown.
@@ -49,7 +49,7 @@ fn random_text(chars: usize) -> String {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{VERSION}.{}.{}", URL_SAFE_NO_PAD.encode(self.authority), self.bearer())
+        write!(f, "{VERSION}.{}.{}", URL_SAFE_NO_PAD.encode(self.ca_fingerprint), self.bearer())
     }
 }
 
@@ -64,16 +64,17 @@ impl FromStr for JoinToken {
 
     fn from_str(text: &str) -> Result<Self> {
         let parts: Vec<&str> = text.trim().split('.').collect();
-        let [VERSION, authority, id, secret] = parts[..] else {
+        let [VERSION, ca_fingerprint, id, secret] = parts[..] else {
             bail!("this is no token for joining; `coracle token` on a master prints one")
         };
-        let authority = URL_SAFE_NO_PAD.decode(authority).ok().and_then(|bytes| bytes.try_into().ok());
+        let ca_fingerprint =
+            URL_SAFE_NO_PAD.decode(ca_fingerprint).ok().and_then(|bytes| bytes.try_into().ok());
         let plain = |text: &str| text.bytes().all(|b| ALPHABET.contains(&b));
         if id.len() != ID_CHARS || secret.len() != SECRET_CHARS || !plain(id) || !plain(secret) {
             bail!("the token is not whole");
         }
         Ok(Self {
-            authority: authority.context("the token is not whole")?,
+            ca_fingerprint: ca_fingerprint.context("the token is not whole")?,
             id: id.to_owned(),
             secret: secret.to_owned(),
         })

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::state::Releases;
 use crate::datadir::write_private;
 
-const COPY: &str = "data-before";
+const BACKUP_DIR: &str = "data-before";
 const VERSION: &str = "VERSION";
 
 /// Replaces the copy. It counts only once it is whole.
@@ -16,19 +16,19 @@ pub(super) fn save(releases: &Releases) -> io::Result<()> {
     let (data, fresh) = (releases.data_dir(), releases.path("data-before.new"));
     remove(&fresh)?;
     fs::create_dir_all(&fresh)?;
-    for folder in versioned(data)? {
+    for folder in versioned_dirs(data)? {
         copy_all(&data.join(&folder), &fresh.join(&folder))?;
     }
     copy_all(&data.join(VERSION), &fresh.join(VERSION))?;
-    remove(&releases.path(COPY))?;
-    fs::rename(fresh, releases.path(COPY))
+    remove(&releases.path(BACKUP_DIR))?;
+    fs::rename(fresh, releases.path(BACKUP_DIR))
 }
 
 /// Puts the copy back. The directory's own `VERSION` comes last, so a restore that was interrupted is done again.
 pub(super) fn restore(releases: &Releases) -> io::Result<()> {
-    let (data, copy) = (releases.data_dir(), releases.path(COPY));
+    let (data, copy) = (releases.data_dir(), releases.path(BACKUP_DIR));
     let version = fs::read_to_string(copy.join(VERSION))?;
-    for folder in versioned(&copy)? {
+    for folder in versioned_dirs(&copy)? {
         remove(&data.join(&folder))?;
         copy_all(&copy.join(&folder), &data.join(&folder))?;
     }
@@ -37,11 +37,11 @@ pub(super) fn restore(releases: &Releases) -> io::Result<()> {
 
 /// Removes the copy, which no program that is kept can need any more.
 pub(super) fn discard(releases: &Releases) -> io::Result<()> {
-    remove(&releases.path(COPY))
+    remove(&releases.path(BACKUP_DIR))
 }
 
 /// The folders with a `VERSION`, relative to `root`: `store`, `images`, `<node>/runtime`.
-fn versioned(root: &Path) -> io::Result<Vec<PathBuf>> {
+fn versioned_dirs(root: &Path) -> io::Result<Vec<PathBuf>> {
     let below = |parent: &Path| -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(root.join(parent))?.collect::<io::Result<Vec<_>>>()?;
         Ok(entries.iter().filter(|one| one.path().is_dir()).map(|one| parent.join(one.file_name())).collect())

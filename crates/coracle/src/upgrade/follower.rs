@@ -16,15 +16,15 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::launcher::Launch;
-use super::staging::{self, Request};
+use super::staging::{self, TrialRequest};
 use super::state::{State, Trial};
 use super::wire::{self, Action, Order, Phase, Report};
 use super::{backup, release, transfer};
-use crate::datadir::make_private;
+use crate::datadir::create_private_dir;
 
 /// How long a report may take to be written and to be seen, before it is written again: from the first pause to the
 /// longest.
-const REPORT_RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const REPORT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// The annotations of this machine's object, as far as they can be read.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -34,35 +34,35 @@ struct UpgradeAnnotations {
 }
 
 /// Writes a report, which is JSON.
-type Writer = Box<dyn Fn(String) -> BoxFuture<'static, Result<(), kube::Error>> + Send + Sync>;
+type ReportWriter = Box<dyn Fn(String) -> BoxFuture<'static, Result<(), kube::Error>> + Send + Sync>;
 
 /// Follows the Node `name`, which `nodes` has, and writes by `client`. `ready` ends when the node has said that it is.
-pub(crate) async fn follow_as_node(
+pub(crate) async fn watch_node_upgrades(
     launch: &Launch,
     (client, nodes): (kube::Client, Informer<Node>),
     name: &str,
     ready: impl Future<Output = ()>,
 ) -> Result<()> {
-    let own = nodes.partition("name", |node| node.metadata.name.as_deref(), name);
+    let informer = nodes.partition("name", |node| node.metadata.name.as_deref(), name);
     let (api, name) = (Api::<Node>::all(client.clone()), name.to_owned());
-    let write: Writer = Box::new(move |report| {
+    let write: ReportWriter = Box::new(move |report| {
         let (api, name) = (api.clone(), name.clone());
         let patch = Patch::Merge(json!({"metadata": {"annotations": {wire::REPORT: report}}}));
         Box::pin(async move { api.patch_metadata(&name, &PatchParams::default(), &patch).await.map(drop) })
     });
-    follow(launch, client, own, write, ready).await
+    watch_upgrades(launch, client, informer, write, ready).await
 }
 
 /// Follows the ConfigMap of the master `name`, and makes it.
-pub(crate) async fn follow_as_master(launch: &Launch, client: kube::Client, name: &str) -> Result<()> {
+pub(crate) async fn watch_master_upgrades(launch: &Launch, client: kube::Client, name: &str) -> Result<()> {
     let plain = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
     let name = format!("{}{}", wire::MASTER_PREFIX, plain.trim_end_matches('-'));
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     let fields = format!("metadata.namespace={},metadata.name={name}", wire::MASTERS_NAMESPACE);
-    let own = Informers::new(client.clone(), stop).get_filtered::<ConfigMap>(None, Some(&fields));
+    let informer = Informers::new(client.clone(), stop).get_filtered::<ConfigMap>(None, Some(&fields));
     let api = Api::<ConfigMap>::namespaced(client.clone(), wire::MASTERS_NAMESPACE);
-    let write: Writer = Box::new(move |report| {
+    let write: ReportWriter = Box::new(move |report| {
         let (api, name) = (api.clone(), name.clone());
         let metadata = json!({"name": name, "labels": {wire::MASTER_LABEL: "true"}, "annotations": {wire::REPORT: report}});
         let patch = Patch::Apply(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}));
@@ -70,88 +70,90 @@ pub(crate) async fn follow_as_master(launch: &Launch, client: kube::Client, name
             api.patch(&name, &PatchParams::apply("coracle-master").force(), &patch).await.map(drop)
         })
     });
-    follow(launch, client, own, write, std::future::ready(())).await
+    watch_upgrades(launch, client, informer, write, std::future::ready(())).await
 }
 
-async fn follow<K: Object>(
+async fn watch_upgrades<K: Object>(
     launch: &Launch,
     client: kube::Client,
-    own: Informer<K>,
-    write: Writer,
+    informer: Informer<K>,
+    write: ReportWriter,
     ready: impl Future<Output = ()>,
 ) -> Result<()> {
-    let follower =
-        Follower { launch, client, seen: watch::Sender::default(), report: watch::Sender::default() };
+    let upgrader =
+        Upgrader { launch, client, observed: watch::Sender::default(), report: watch::Sender::default() };
     let watching = async {
-        let mut changes = own.subscribe();
+        let mut changes = informer.subscribe();
         while let Some(change) = changes.next().await {
             let text = |key| {
                 annotation(change.object().meta(), key).filter(|_| !matches!(change, Change::Deleted(_)))
             };
             let order = text(wire::ORDER).and_then(|text| serde_json::from_str(text).ok());
-            let seen = UpgradeAnnotations {
+            let observed = UpgradeAnnotations {
                 order,
                 report: text(wire::REPORT).and_then(|text| serde_json::from_str(text).ok()),
             };
-            follower.seen.send_if_modified(|known| std::mem::replace(known, seen.clone()) != seen);
+            upgrader
+                .observed
+                .send_if_modified(|current| std::mem::replace(current, observed.clone()) != observed);
         }
         std::future::pending().await
     };
     let reporting = async {
-        own.synced().await;
-        follower.keep_reported(&write).await
+        informer.synced().await;
+        upgrader.sync_report(&write).await
     };
     tokio::select! {
         biased;
         never = watching => never,
         never = reporting => never,
-        ended = follower.run(ready) => ended.inspect(|()| launch.request_restart()),
+        result = upgrader.run(ready) => result.inspect(|()| launch.request_restart()),
     }
 }
 
-struct Follower<'a> {
+struct Upgrader<'a> {
     launch: &'a Launch,
     client: kube::Client,
-    seen: watch::Sender<UpgradeAnnotations>,
+    observed: watch::Sender<UpgradeAnnotations>,
     /// What is to be reported.
     report: watch::Sender<Option<Report>>,
 }
 
-impl Follower<'_> {
+impl Upgrader<'_> {
     /// Ends when a trial is staged.
     async fn run(&self, ready: impl Future<Output = ()>) -> Result<()> {
         // `coracle upgrade --local` sends this signal, since programs that do not expect it ignore it.
         let mut staged = signal(SignalKind::from_raw(rustix::process::Signal::URG.as_raw()))?;
         let releases = &self.launch.releases;
         if let Some(trial) = releases.load()?.trial.filter(|trial| trial.has_started) {
-            self.prove(&trial, ready).await?;
+            self.confirm_trial(&trial, ready).await?;
         }
-        let mut seen = self.seen.subscribe();
+        let mut observed = self.observed.subscribe();
         loop {
             let state = releases.load()?;
             if state.trial.is_some() {
                 return Ok(());
             }
-            let order = seen.borrow_and_update().order.clone();
-            let work = async {
-                if !self.carry_out(&state, order.as_ref()).await {
+            let order = observed.borrow_and_update().order.clone();
+            let execution = async {
+                if !self.execute(&state, order.as_ref()).await {
                     std::future::pending::<()>().await;
                 }
             };
             tokio::select! {
-                () = work => {}
-                _ = async { seen.wait_for(|seen| seen.order != order).await.is_ok() } => {}
+                () = execution => {}
+                _ = async { observed.wait_for(|observed| observed.order != order).await.is_ok() } => {}
                 _ = staged.recv() => {}
             }
         }
     }
 
     /// Wins a trial: this program is ready, the cluster has its report, and it has kept running.
-    async fn prove(&self, trial: &Trial, ready: impl Future<Output = ()>) -> Result<()> {
-        let report = self.tell(&trial.program.version, &trial.order, Phase::Trying, "");
+    async fn confirm_trial(&self, trial: &Trial, ready: impl Future<Output = ()>) -> Result<()> {
+        let report = self.set_report(&trial.program.version, &trial.order, Phase::Trying, "");
         if !trial.is_local {
             ready.await;
-            self.seen.subscribe().wait_for(|seen| seen.report.as_ref() == Some(&report)).await?;
+            self.observed.subscribe().wait_for(|observed| observed.report.as_ref() == Some(&report)).await?;
         }
         tokio::time::sleep(Duration::from_secs(trial.terms.min_ready_seconds)).await;
         let releases = &self.launch.releases;
@@ -169,16 +171,16 @@ impl Follower<'_> {
     }
 
     /// Does what an order says, unless that was done; whether a trial is staged now.
-    async fn carry_out(&self, state: &State, order: Option<&Order>) -> bool {
+    async fn execute(&self, state: &State, order: Option<&Order>) -> bool {
         let version = &state.current.version;
         let Some(order) = order else {
-            self.tell(version, "", Phase::Idle, "");
+            self.set_report(version, "", Phase::Idle, "");
             return false;
         };
         let error = match state.outcome(&order.id) {
             Some(outcome) => outcome.error.clone(),
             None => {
-                self.tell(version, &order.id, Phase::Fetching, "");
+                self.set_report(version, &order.id, Phase::Fetching, "");
                 let error = match self.stage(order).await {
                     Ok(true) => return true,
                     Ok(false) => None,
@@ -195,25 +197,25 @@ impl Follower<'_> {
             }
         };
         let phase = if error.is_some() { Phase::Failed } else { Phase::Done };
-        self.tell(version, &order.id, phase, &error.unwrap_or_default());
+        self.set_report(version, &order.id, phase, &error.unwrap_or_default());
         false
     }
 
     /// False if there is nothing to do.
     async fn stage(&self, order: &Order) -> Result<bool> {
         let releases = &self.launch.releases;
-        let request = Request { order: order.id.clone(), terms: order.terms, is_local: false };
+        let request = TrialRequest { order: order.id.clone(), criteria: order.terms, is_local: false };
         let (checksums, signature) = match &order.action {
             Action::RollBack { from } => return staging::roll_back(releases, from, request, false),
             Action::Install { checksums, signature } => (checksums, signature),
         };
         let checksums = transfer::fetch_checksums(&self.client, *checksums).await?;
-        let tarball = release::own_tarball(releases.data_dir(), &checksums, signature)?;
+        let tarball = release::verified_tarball(releases.data_dir(), &checksums, signature)?;
         if !staging::is_needed(releases, &tarball)? {
             return Ok(false);
         }
         let folder = releases.path(&tarball.digest.to_hex());
-        make_private(&folder)?;
+        create_private_dir(&folder)?;
         let file = folder.join("download");
         transfer::fetch(&self.client, tarball.digest, &file).await?;
         let installed = staging::install(releases, &tarball, &file, request).await;
@@ -221,31 +223,31 @@ impl Follower<'_> {
         installed.map(|()| true)
     }
 
-    fn tell(&self, version: &str, order: &str, phase: Phase, message: &str) -> Report {
+    fn set_report(&self, version: &str, order: &str, phase: Phase, message: &str) -> Report {
         let report = Report { version: version.into(), order: order.into(), phase, message: message.into() };
         self.report.send_replace(Some(report.clone()));
         report
     }
 
     /// Writes the report whenever the cluster has another. Never ends.
-    async fn keep_reported(&self, write: &Writer) -> Result<()> {
-        let (mut seen, mut wanted) = (self.seen.subscribe(), self.report.subscribe());
-        let mut pause = REPORT_RETRY.0;
+    async fn sync_report(&self, write: &ReportWriter) -> Result<()> {
+        let (mut observed, mut desired) = (self.observed.subscribe(), self.report.subscribe());
+        let mut backoff = REPORT_BACKOFF.0;
         loop {
-            let stored = seen.borrow_and_update().report.clone();
-            let due = wanted.borrow_and_update().clone().filter(|report| Some(report) != stored.as_ref());
+            let stored = observed.borrow_and_update().report.clone();
+            let due = desired.borrow_and_update().clone().filter(|report| Some(report) != stored.as_ref());
             if let Some(report) = &due {
                 let written =
-                    tokio::time::timeout(REPORT_RETRY.1, write(serde_json::to_string(report)?)).await;
+                    tokio::time::timeout(REPORT_BACKOFF.1, write(serde_json::to_string(report)?)).await;
                 if let Ok(Err(error)) = written {
                     tracing::debug!(%error, "the version is not reported yet");
                 }
             }
             tokio::select! {
                 // Two masters of one name would otherwise overwrite each other without a pause.
-                _ = seen.changed(), if due.is_none() => {}
-                _ = wanted.changed() => pause = REPORT_RETRY.0,
-                () = tokio::time::sleep(pause), if due.is_some() => pause = (pause * 2).min(REPORT_RETRY.1),
+                _ = observed.changed(), if due.is_none() => {}
+                _ = desired.changed() => backoff = REPORT_BACKOFF.0,
+                () = tokio::time::sleep(backoff), if due.is_some() => backoff = (backoff * 2).min(REPORT_BACKOFF.1),
             }
         }
     }

@@ -42,7 +42,7 @@ pub(crate) struct Launch {
 pub(crate) fn launch(data_dir: &Path) -> Result<Launch> {
     let launcher = std::env::var_os(LAUNCHER).map(PathBuf::from);
     let launch = Launch {
-        releases: Releases::of(data_dir),
+        releases: Releases::new(data_dir),
         installed: launcher
             .clone()
             .map_or_else(std::env::current_exe, Ok)
@@ -51,7 +51,7 @@ pub(crate) fn launch(data_dir: &Path) -> Result<Launch> {
         wants_restart: Arc::default(),
     };
     if launcher.is_none() {
-        launch.choose()?;
+        launch.exec_current()?;
     } else if launch.is_supervised {
         // Whoever kills the launcher means this process.
         #[cfg(target_os = "linux")]
@@ -78,7 +78,7 @@ impl Launch {
         Err(error).with_context(|| format!("cannot start {}", self.installed.display()))
     }
 
-    fn choose(&self) -> Result<()> {
+    fn exec_current(&self) -> Result<()> {
         if self.releases.load()?.installed != Program::default().version {
             self.releases.update(adopt_installed)?;
         }
@@ -87,8 +87,8 @@ impl Launch {
                 true => Err(anyhow::anyhow!("the machine or the service stopped during its trial")),
                 false => self.prepare(&trial).and_then(|()| self.supervise(&trial)),
             };
-            if let Err(why) = verdict {
-                self.give_up(&trial, &why)?;
+            if let Err(cause) = verdict {
+                self.fail_trial(&trial, &cause)?;
             }
         }
         let state = self.releases.load()?;
@@ -107,7 +107,7 @@ impl Launch {
     /// Readies the data for a trial, and notes that it has had its start.
     fn prepare(&self, trial: &Trial) -> Result<()> {
         let data_dir = self.releases.data_dir();
-        let _stopped = datadir::lock(data_dir)?;
+        let _lock = datadir::lock(data_dir)?;
         self.releases.update(|state| {
             if trial.is_rollback {
                 if !datadir::is_readable_by(data_dir, trial.program.data_format) {
@@ -130,7 +130,7 @@ impl Launch {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let timeout = Duration::from_secs(trial.terms.timeout_seconds);
         let (status, was_stopped) =
-            runtime.block_on(wait_for(self.command(&program), timeout, is_on_trial))?;
+            runtime.block_on(run_child(self.command(&program), timeout, is_on_trial))?;
         if !was_stopped && is_on_trial()? {
             bail!("it ended before it had reported in ({status})");
         }
@@ -141,19 +141,19 @@ impl Launch {
     }
 
     /// Ends a trial that has failed. The data stays as the new program left it, unless the old one cannot read that.
-    fn give_up(&self, trial: &Trial, why: &anyhow::Error) -> Result<()> {
+    fn fail_trial(&self, trial: &Trial, cause: &anyhow::Error) -> Result<()> {
         let data_dir = self.releases.data_dir();
-        let _stopped = datadir::lock(data_dir)?;
+        let _lock = datadir::lock(data_dir)?;
         self.releases.update(|state| {
             // It may have confirmed itself in its last moment.
-            if state.trial.take_if(|known| known.order == trial.order).is_none() {
+            if state.trial.take_if(|pending| pending.order == trial.order).is_none() {
                 return Ok(());
             }
             if !datadir::is_readable_by(data_dir, state.current.data_format) {
                 backup::restore(&self.releases).context("the data cannot be restored")?;
             }
             let error = format!(
-                "{} failed, and {} runs again: {why:#}",
+                "{} failed, and {} runs again: {cause:#}",
                 trial.program.version, state.current.version
             );
             tracing::error!("{error}");
@@ -178,7 +178,7 @@ fn adopt_installed(state: &mut State) -> Result<()> {
 
 /// Runs a child to its end, and says whether this process was told to stop; the child is told then, too. It is killed
 /// if it is still on trial after `timeout`.
-async fn wait_for(
+async fn run_child(
     command: Command,
     timeout: Duration,
     is_on_trial: impl Fn() -> Result<bool>,
@@ -187,16 +187,16 @@ async fn wait_for(
     let mut child = tokio::process::Command::from(command).env(SUPERVISED, "1").kill_on_drop(true).spawn()?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).context("the child has no id")?;
     let mut deadline = std::pin::pin!(tokio::time::sleep(timeout));
-    let (mut has_won, mut was_stopped) = (false, false);
+    let (mut is_confirmed, mut was_stopped) = (false, false);
     loop {
         tokio::select! {
             biased;
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
             status = child.wait() => return Ok((status?, was_stopped)),
-            () = &mut deadline, if !has_won => {
-                has_won = !is_on_trial()?;
-                if has_won {
+            () = &mut deadline, if !is_confirmed => {
+                is_confirmed = !is_on_trial()?;
+                if is_confirmed {
                     continue;
                 }
                 child.kill().await?;

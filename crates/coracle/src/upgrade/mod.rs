@@ -22,5 +22,5 @@ pub(crate) mod state;
 pub(crate) mod transfer;
 pub(crate) mod wire;
 
-pub(crate) use follower::{follow_as_master, follow_as_node};
+pub(crate) use follower::{watch_master_upgrades, watch_node_upgrades};
 pub(crate) use launcher::{Launch, launch};

@@ -61,15 +61,15 @@ impl Version {
 }
 
 /// Refuses an older release, which may have holes that are known, and one that skips a minor version.
-pub(crate) fn check_step(running: &str, wanted: &str) -> Result<()> {
-    let (from, to): (Version, Version) = (running.parse()?, wanted.parse()?);
+pub(crate) fn check_upgrade_path(running: &str, requested: &str) -> Result<()> {
+    let (from, to): (Version, Version) = (running.parse()?, requested.parse()?);
     ensure!(
         to >= from,
-        "{wanted} is older than {running}, which runs; `coracle upgrade --rollback` goes back"
+        "{requested} is older than {running}, which runs; `coracle upgrade --rollback` goes back"
     );
     ensure!(
         !to.is_far_ahead_of(&from),
-        "{wanted} is more than one minor version ahead of {running}, which runs"
+        "{requested} is more than one minor version ahead of {running}, which runs"
     );
     Ok(())
 }
@@ -93,28 +93,28 @@ pub(crate) fn tarballs(checksums: &[u8]) -> Vec<Tarball> {
 }
 
 /// The tarball for this machine, if a key that it trusts has signed the list.
-pub(crate) fn own_tarball(data_dir: &Path, checksums: &[u8], signature: &str) -> Result<Tarball> {
+pub(crate) fn verified_tarball(data_dir: &Path, checksums: &[u8], signature: &str) -> Result<Tarball> {
     let signature =
         Signature::decode(signature).map_err(|error| anyhow!("the signature is none: {error}"))?;
     let is_signed =
         trusted_keys(data_dir)?.iter().any(|key| key.verify(checksums, &signature, false).is_ok());
     ensure!(is_signed, "{CHECKSUMS} is not signed by a key that this machine trusts");
-    let (all, targets) = (tarballs(checksums), own_targets(cfg!(feature = "agent-only")));
+    let (all, targets) = (tarballs(checksums), compatible_targets(cfg!(feature = "agent-only")));
     let own = targets.iter().find_map(|target| all.iter().find(|one| one.target == *target));
     own.cloned().with_context(|| format!("the release has no program for {}", targets.join(" or ")))
 }
 
 /// The targets whose programs run where this one does, the best first. A device keeps to the small program, where a
 /// release has one.
-fn own_targets(is_agent_only: bool) -> Vec<String> {
+fn compatible_targets(is_agent_only: bool) -> Vec<String> {
     let systems: &[&str] = match (cfg!(target_os = "macos"), cfg!(target_env = "musl")) {
         (true, _) => &["apple-darwin"],
         (_, true) => &["unknown-linux-musl"],
         _ => &["unknown-linux-gnu", "unknown-linux-musl"],
     };
-    let whole = systems.iter().map(|system| format!("{}-{system}", std::env::consts::ARCH));
-    let agents = whole.clone().filter(|_| is_agent_only).map(|target| format!("{target}-agent"));
-    agents.chain(whole).collect()
+    let full = systems.iter().map(|system| format!("{}-{system}", std::env::consts::ARCH));
+    let agents = full.clone().filter(|_| is_agent_only).map(|target| format!("{target}-agent"));
+    agents.chain(full).collect()
 }
 
 /// The key that this program was built with, and those of [`KEYS_FILE`]. None ever comes from the cluster: who takes
@@ -153,14 +153,14 @@ pub(crate) fn check_digest(tarball: &Tarball, file: &Path) -> Result<()> {
 /// Checks the digest of `file`, and writes the program in it to `to`. No path of the archive is used.
 pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
     check_digest(tarball, file)?;
-    let wanted = format!("coracle-{}-{}/coracle", tarball.version, tarball.target);
+    let requested = format!("coracle-{}-{}/coracle", tarball.version, tarball.target);
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(File::open(file)?));
     for entry in archive.entries()? {
         let mut entry = entry?;
-        if entry.path()? != Path::new(&wanted) {
+        if entry.path()? != Path::new(&requested) {
             continue;
         }
-        ensure!(entry.size() <= FILE_BYTES_MAX, "{wanted} is too large");
+        ensure!(entry.size() <= FILE_BYTES_MAX, "{requested} is too large");
         let fresh = to.with_extension("new");
         let mut program =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o700).open(&fresh)?;
@@ -169,7 +169,7 @@ pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
         fs::rename(fresh, to)?;
         return Ok(File::open(to.parent().unwrap_or(to))?.sync_all()?);
     }
-    bail!("{} has no {wanted}", tarball.name)
+    bail!("{} has no {requested}", tarball.name)
 }
 
 #[cfg(test)]
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn an_upgrade_is_one_step_forwards() {
-        for (running, wanted, is_allowed) in [
+        for (running, requested, is_allowed) in [
             ("0.1.0", "0.1.0", true),
             ("0.1.3", "0.2.0-rc.1", true),
             ("0.2.0", "0.2.0-rc.1", false),
@@ -191,7 +191,7 @@ mod tests {
             ("0.2.1", "0.2.0", false),
             ("0.1.0", "new", false),
         ] {
-            assert_eq!(check_step(running, wanted).is_ok(), is_allowed, "{running} {wanted}");
+            assert_eq!(check_upgrade_path(running, requested).is_ok(), is_allowed, "{running} {requested}");
         }
     }
 
@@ -207,9 +207,9 @@ mod tests {
 
     #[test]
     fn only_a_program_without_the_control_plane_is_replaced_by_such_a_one() {
-        let (whole, small) = (own_targets(false), own_targets(true));
-        assert!(!whole.iter().any(|target| target.ends_with("-agent")));
-        assert_eq!(small[0], format!("{}-agent", whole[0]));
-        assert!(small.ends_with(&whole));
+        let (full, small) = (compatible_targets(false), compatible_targets(true));
+        assert!(!full.iter().any(|target| target.ends_with("-agent")));
+        assert_eq!(small[0], format!("{}-agent", full[0]));
+        assert!(small.ends_with(&full));
     }
 }

@@ -9,23 +9,23 @@ use anyhow::{Context as _, Result, ensure};
 use super::release::{self, Tarball};
 use super::state::{Program, Releases, State, Trial};
 use super::wire::TrialCriteria;
-use crate::datadir::{self, make_private};
+use crate::datadir::{self, create_private_dir};
 
 /// How long a new program may take to tell its version.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// On whose behalf, and on which terms.
 #[derive(Debug, Clone)]
-pub(crate) struct Request {
+pub(crate) struct TrialRequest {
     pub(crate) order: String,
-    pub(crate) terms: TrialCriteria,
+    pub(crate) criteria: TrialCriteria,
     pub(crate) is_local: bool,
 }
 
 /// Whether a tarball is still to be installed.
 pub(crate) fn is_needed(releases: &Releases, tarball: &Tarball) -> Result<bool> {
     let state = releases.load()?;
-    release::check_step(&state.current.version, &tarball.version)?;
+    release::check_upgrade_path(&state.current.version, &tarball.version)?;
     Ok(state.current.digest != Some(tarball.digest.to_hex()))
 }
 
@@ -34,16 +34,16 @@ pub(crate) async fn install(
     releases: &Releases,
     tarball: &Tarball,
     file: &Path,
-    request: Request,
+    request: TrialRequest,
 ) -> Result<()> {
     let digest = tarball.digest.to_hex();
-    make_private(&releases.path(&digest))?;
+    create_private_dir(&releases.path(&digest))?;
     let path = releases.program(&digest);
     let unpacked = (tarball.clone(), file.to_owned(), path.clone());
     tokio::task::spawn_blocking(move || release::unpack(&unpacked.0, &unpacked.1, &unpacked.2)).await??;
     let program = describe(&path).await.context("the new program does not run on this machine")?;
     ensure!(program.version == tarball.version, "the program in {} is {}", tarball.name, program.version);
-    releases.update(|state| begin(state, Program { digest: Some(digest), ..program }, request, false))
+    releases.update(|state| stage_trial(state, Program { digest: Some(digest), ..program }, request, false))
 }
 
 /// Makes the program before the current one the next trial; false if version `from` does not run. With `may_restore`
@@ -51,7 +51,7 @@ pub(crate) async fn install(
 pub(crate) fn roll_back(
     releases: &Releases,
     from: &str,
-    request: Request,
+    request: TrialRequest,
     may_restore: bool,
 ) -> Result<bool> {
     releases.update(|state| {
@@ -65,14 +65,14 @@ pub(crate) fn roll_back(
              --restore-data` on this machine goes back to the data from before the upgrade",
             previous.version
         );
-        begin(state, previous, request, true).map(|()| true)
+        stage_trial(state, previous, request, true).map(|()| true)
     })
 }
 
-fn begin(state: &mut State, program: Program, request: Request, is_rollback: bool) -> Result<()> {
+fn stage_trial(state: &mut State, program: Program, request: TrialRequest, is_rollback: bool) -> Result<()> {
     ensure!(state.trial.as_ref().is_none_or(|trial| !trial.has_started), "another upgrade is under way here");
-    let Request { order, terms, is_local } = request;
-    state.trial = Some(Trial { order, program, terms, is_local, is_rollback, has_started: false });
+    let TrialRequest { order, criteria, is_local } = request;
+    state.trial = Some(Trial { order, program, terms: criteria, is_local, is_rollback, has_started: false });
     Ok(())
 }
 
@@ -90,8 +90,8 @@ async fn describe(program: &Path) -> Result<Program> {
             }
         }
     };
-    let output = tokio::time::timeout(ANSWER_TIMEOUT, run).await.context("it does not answer")??;
-    let complaint: String = String::from_utf8_lossy(&output.stderr).chars().take(200).collect();
-    ensure!(output.status.success(), "{}: {}", output.status, complaint.trim());
+    let output = tokio::time::timeout(VERSION_TIMEOUT, run).await.context("it does not answer")??;
+    let stderr: String = String::from_utf8_lossy(&output.stderr).chars().take(200).collect();
+    ensure!(output.status.success(), "{}: {}", output.status, stderr.trim());
     Ok(serde_json::from_slice(&output.stdout)?)
 }

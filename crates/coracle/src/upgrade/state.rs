@@ -12,7 +12,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use super::wire::TrialCriteria;
-use crate::datadir::{self, make_private, write_private};
+use crate::datadir::{self, create_private_dir, write_private};
 
 /// Outcomes that are remembered, so that no order is carried out twice; older ones are forgotten.
 const OUTCOMES_MAX: usize = 16;
@@ -101,7 +101,7 @@ pub(crate) struct Releases {
 }
 
 impl Releases {
-    pub(crate) fn of(data_dir: &Path) -> Self {
+    pub(crate) fn new(data_dir: &Path) -> Self {
         Self { data_dir: data_dir.to_owned() }
     }
 
@@ -132,7 +132,7 @@ impl Releases {
 
     /// Changes the state; it is on disk when this returns. Nothing is written if `change` fails.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
-        make_private(&self.path(""))?;
+        create_private_dir(&self.path(""))?;
         let folder = File::open(self.path(""))?;
         flock(&folder, FlockOperation::LockExclusive)?;
         let mut state = self.load()?;

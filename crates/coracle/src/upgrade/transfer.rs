@@ -23,14 +23,14 @@ const CHUNK_BYTES: u64 = 1 << 20;
 /// A download that stands still for so long is begun again where it stands.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pauses after a download has broken off, doubling.
-const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(60));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(60));
 /// Bytes of a refusal that are shown.
-const REFUSAL_BYTES_MAX: usize = 4096;
+const ERROR_BYTES_MAX: usize = 4096;
 
 /// An answer that trying again will not change.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Refused(String);
+struct PermanentError(String);
 
 /// Pushes the list of a release, and those of its tarballs that are given, which lie in `folder`. The release before it
 /// loses its tag, and the registry removes it in time.
@@ -60,8 +60,8 @@ async fn push_blob(client: &kube::Client, digest: Digest, mut source: impl std::
     if send(client, Request::head(blob_path(digest)), Vec::new()).await.is_ok() {
         return Ok(());
     }
-    let begun = send(client, Request::post(format!("/v2/{REPOSITORY}/blobs/uploads/")), Vec::new()).await?;
-    let upload = begun.headers().get(LOCATION).context("the registry names no upload")?.to_str()?;
+    let started = send(client, Request::post(format!("/v2/{REPOSITORY}/blobs/uploads/")), Vec::new()).await?;
+    let upload = started.headers().get(LOCATION).context("the registry names no upload")?.to_str()?;
     loop {
         let mut chunk = Vec::new();
         if source.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? == 0 {
@@ -73,31 +73,31 @@ async fn push_blob(client: &kube::Client, digest: Digest, mut source: impl std::
 
 /// The list of a release.
 pub(crate) async fn fetch_checksums(client: &kube::Client, digest: Digest) -> Result<Vec<u8>> {
-    persist(|| async {
-        let answer = send(client, Request::get(blob_path(digest)), Vec::new()).await?;
-        tokio::time::timeout(STALL_TIMEOUT, read(answer.into_body(), CHECKSUMS_BYTES_MAX)).await?
+    retry(|| async {
+        let response = send(client, Request::get(blob_path(digest)), Vec::new()).await?;
+        tokio::time::timeout(STALL_TIMEOUT, read(response.into_body(), CHECKSUMS_BYTES_MAX)).await?
     })
     .await
 }
 
 /// Downloads a blob to `file`, behind what is there from an earlier try.
 pub(crate) async fn fetch(client: &kube::Client, digest: Digest, file: &Path) -> Result<()> {
-    let local = |error: std::io::Error| Refused(format!("{}: {error}", file.display()));
-    persist(|| async {
+    let local = |error: std::io::Error| PermanentError(format!("{}: {error}", file.display()));
+    retry(|| async {
         let mut out =
             tokio::fs::OpenOptions::new().append(true).create(true).open(file).await.map_err(local)?;
         let mut length = out.metadata().await.map_err(local)?.len();
         let request = Request::get(blob_path(digest)).header(RANGE, format!("bytes={length}-"));
-        let answer = send(client, request, Vec::new()).await?;
-        if answer.status() == StatusCode::RANGE_NOT_SATISFIABLE {
+        let response = send(client, request, Vec::new()).await?;
+        if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
             return Ok(());
         }
-        let mut body = answer.into_body();
+        let mut body = response.into_body();
         while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await? {
-            let Ok(piece) = frame?.into_data() else { continue };
-            length += piece.len() as u64;
-            ensure!(length <= FILE_BYTES_MAX, Refused("the tarball is too large".to_owned()));
-            out.write_all(&piece).await.map_err(local)?;
+            let Ok(chunk) = frame?.into_data() else { continue };
+            length += chunk.len() as u64;
+            ensure!(length <= FILE_BYTES_MAX, PermanentError("the tarball is too large".to_owned()));
+            out.write_all(&chunk).await.map_err(local)?;
             // The next try goes by the file's length.
             out.flush().await.map_err(local)?;
         }
@@ -107,17 +107,17 @@ pub(crate) async fn fetch(client: &kube::Client, digest: Digest, file: &Path) ->
 }
 
 /// Tries until it works or is refused: links of devices come and go.
-async fn persist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
-    let mut pause = RETRY.0;
+async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
+    let mut backoff = BACKOFF.0;
     loop {
         match attempt().await {
-            Err(error) if !error.is::<Refused>() => {
+            Err(error) if !error.is::<PermanentError>() => {
                 tracing::warn!(error = format!("{error:#}"), "the download of a release has broken off");
             }
             outcome => return outcome,
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY.1);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF.1);
     }
 }
 
@@ -126,17 +126,17 @@ async fn send(
     request: http::request::Builder,
     body: Vec<u8>,
 ) -> Result<Response<Body>> {
-    let answer = client.send(request.body(Body::from(body))?).await?;
-    let code = answer.status();
+    let response = client.send(request.body(Body::from(body))?).await?;
+    let code = response.status();
     if code.is_success() || code == StatusCode::RANGE_NOT_SATISFIABLE {
-        return Ok(answer);
+        return Ok(response);
     }
-    let text = read(answer.into_body(), REFUSAL_BYTES_MAX).await.unwrap_or_default();
-    let why = format!("the registry answers {code}: {}", String::from_utf8_lossy(&text));
+    let text = read(response.into_body(), ERROR_BYTES_MAX).await.unwrap_or_default();
+    let message = format!("the registry answers {code}: {}", String::from_utf8_lossy(&text));
     if code.is_client_error() && code != StatusCode::TOO_MANY_REQUESTS {
-        bail!(Refused(why));
+        bail!(PermanentError(message));
     }
-    bail!(why)
+    bail!(message)
 }
 
 async fn read(body: Body, bytes_max: usize) -> Result<Vec<u8>> {

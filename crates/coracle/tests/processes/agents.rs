@@ -11,11 +11,11 @@ use kube::Api;
 use kube::api::PostParams;
 use serde_json::json;
 
-use crate::failover::is_running;
-use crate::{LIMIT, Process, coracle, failure, output, start_master, started};
+use crate::failover::wait_for_pod;
+use crate::{Process, TIMEOUT, coracle, failure, output, spawn_until_line, start_master};
 
 /// Waits until the node `edge` is Ready and said so in the second of `since` or later.
-pub(crate) fn is_ready(master: &Path, since: k8s_openapi::jiff::Timestamp) {
+pub(crate) fn wait_until_ready(master: &Path, since: k8s_openapi::jiff::Timestamp) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let ready = async {
         let client = coracle_client::remote(&master.join("kubeconfig"), "test").await.unwrap();
@@ -33,7 +33,7 @@ pub(crate) fn is_ready(master: &Path, since: k8s_openapi::jiff::Timestamp) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    runtime.block_on(async { tokio::time::timeout(LIMIT, ready).await }).expect("the node is not ready");
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, ready).await }).expect("the node is not ready");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn an_agent_joins_by_token_and_needs_none_later() {
     let started = k8s_openapi::jiff::Timestamp::now();
     let all = join(&token);
     let mut agent = Process(coracle(&worker, &all.split(' ').collect::<Vec<_>>()).spawn().unwrap());
-    is_ready(&master, started);
+    wait_until_ready(&master, started);
     let listed = output(&worker, &["certs"]);
     assert!(listed.contains("serving.crt") && listed.contains("client.crt"), "{listed}");
 
@@ -68,28 +68,28 @@ fn an_agent_joins_by_token_and_needs_none_later() {
     std::thread::sleep(Duration::from_secs(1));
     let again = k8s_openapi::jiff::Timestamp::now();
     agent.0 = coracle(&worker, &own).spawn().unwrap();
-    let begun = Instant::now();
-    is_ready(&master, again);
-    assert!(begun.elapsed() < LIMIT);
+    let started_at = Instant::now();
+    wait_until_ready(&master, again);
+    assert!(started_at.elapsed() < TIMEOUT);
 }
 
 /// Asks a web server until it answers with `text`.
-fn answers(address: &str, text: &str) {
-    let began = Instant::now();
-    let ask = || -> std::io::Result<String> {
+fn wait_for_response(address: &str, text: &str) {
+    let started_at = Instant::now();
+    let fetch = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         write!(stream, "GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     };
     loop {
-        let answer = ask();
-        if answer.as_ref().is_ok_and(|answer| answer.contains(text)) {
+        let response = fetch();
+        if response.as_ref().is_ok_and(|response| response.contains(text)) {
             return;
         }
-        assert!(began.elapsed() < LIMIT, "{address}: {answer:?}");
+        assert!(started_at.elapsed() < TIMEOUT, "{address}: {response:?}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -101,10 +101,10 @@ fn a_node_starts_its_pods_again_without_a_master() {
     let (server, url) = start_master(&master);
     let token = output(&master, &["token", "create", "--agent"]);
     let own = ["agent", "--node-name", "edge", "--node-ip", "127.0.0.10"];
-    let began = k8s_openapi::jiff::Timestamp::now();
+    let started_at = k8s_openapi::jiff::Timestamp::now();
     let join = [&own[..], &["--server", &url, "--token", &token]].concat();
     let mut agent = Process(coracle(&worker, &join).spawn().unwrap());
-    is_ready(&master, began);
+    wait_until_ready(&master, started_at);
 
     let map = json!({"metadata": {"name": "words"}, "data": {"greeting": "still here"}});
     let message =
@@ -120,33 +120,35 @@ fn a_node_starts_its_pods_again_without_a_master() {
         let pods: Api<Pod> = Api::default_namespaced(client);
         pods.create(&params, &serde_json::from_value(pod).unwrap()).await.unwrap();
     });
-    answers("127.0.0.10:18082", "still here");
-    tokio::runtime::Runtime::new().unwrap().block_on(is_running(&master, "door"));
+    wait_for_response("127.0.0.10:18082", "still here");
+    tokio::runtime::Runtime::new().unwrap().block_on(wait_for_pod(&master, "door"));
 
     // First the master is lost, then the machine's power.
     drop(server);
-    answers("127.0.0.10:18082", "still here");
+    wait_for_response("127.0.0.10:18082", "still here");
     agent.0.kill().unwrap();
     agent.0.wait().unwrap();
     agent.0 = coracle(&worker, &own).spawn().unwrap();
-    answers("127.0.0.10:18082", "still here");
+    wait_for_response("127.0.0.10:18082", "still here");
 }
 
 /// Where other nodes reach the pods of `edge`, once its Node tells.
 fn tunnel_address(master: &Path) -> String {
-    let told = async {
+    let advertised = async {
         let client = coracle_client::remote(&master.join("kubeconfig"), "test").await.unwrap();
         let nodes = Api::<Node>::all(client);
         loop {
-            let mut told = nodes.get("edge").await.unwrap().metadata.annotations.unwrap_or_default();
-            if let Some(address) = told.remove("network.coracle.dev/tunnel-address") {
+            let mut advertised = nodes.get("edge").await.unwrap().metadata.annotations.unwrap_or_default();
+            if let Some(address) = advertised.remove("network.coracle.dev/tunnel-address") {
                 return address;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async { tokio::time::timeout(LIMIT, told).await }).expect("the node does not tell")
+    runtime
+        .block_on(async { tokio::time::timeout(TIMEOUT, advertised).await })
+        .expect("the node does not tell")
 }
 
 #[test]
@@ -160,12 +162,12 @@ fn a_hung_runtime_shows_in_the_node() {
     std::fs::write(&kubeconfig, text).unwrap();
     let alone = ["runtime", "--node-name", "edge", "--node-ip", "127.0.0.11", "--kubeconfig"];
     let alone = [&alone[..], &[kubeconfig.to_str().unwrap()]].concat();
-    let (runtime, socket) = started(coracle(&dir.path().join("runtime"), &alone), "CRI: ");
-    let began = k8s_openapi::jiff::Timestamp::now();
+    let (runtime, socket) = spawn_until_line(coracle(&dir.path().join("runtime"), &alone), "CRI: ");
+    let started_at = k8s_openapi::jiff::Timestamp::now();
     let own = ["agent", "--node-name", "edge", "--node-ip", "127.0.0.11", "--container-runtime-endpoint"];
     let join = [&own[..], &[&socket, "--server", &url, "--token", &token]].concat();
     let _agent = Process(coracle(&worker, &join).spawn().unwrap());
-    is_ready(&master, began);
+    wait_until_ready(&master, started_at);
     assert!(tunnel_address(&master).starts_with("127.0.0.11:"));
 
     let id = rustix::process::Pid::from_child(&runtime.0);
@@ -173,7 +175,7 @@ fn a_hung_runtime_shows_in_the_node() {
     let hung = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = coracle_client::remote(&master.join("kubeconfig"), "test").await.unwrap();
         let nodes = Api::<Node>::all(client);
-        tokio::time::timeout(LIMIT, async {
+        tokio::time::timeout(TIMEOUT, async {
             loop {
                 let node = nodes.get("edge").await.unwrap();
                 let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
@@ -189,5 +191,5 @@ fn a_hung_runtime_shows_in_the_node() {
     rustix::process::kill_process(id, rustix::process::Signal::CONT).unwrap();
     let message = hung.expect("the node stays Ready");
     assert!(message.contains("container runtime is down: no answer within 5 s"), "{message}");
-    is_ready(&master, k8s_openapi::jiff::Timestamp::now());
+    wait_until_ready(&master, k8s_openapi::jiff::Timestamp::now());
 }

@@ -8,7 +8,7 @@ use coracle_testkit::eventually;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::site::{Site, ask};
+use crate::site::{Site, send_json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const STARTS: &str = "/api/v1/events?fieldSelector=involvedObject.name=reader,reason=Started";
@@ -58,31 +58,31 @@ spec:
 "#;
 
 /// What the pod at a host port of the device gets from the Service `web`, by its name.
-async fn fetched(site: &Site, port: u16) -> Result<String> {
+async fn fetch_via_pod(site: &Site, port: u16) -> Result<String> {
     let mut stream = tokio::net::TcpStream::connect((site.ip(1), port)).await?;
     stream.write_all(b"GET /?url=http://web/ HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
 }
 
 /// Whether the reader has printed a token, its two files and the address of a Service.
-fn has_everything(log: &str) -> bool {
+fn has_expected_output(log: &str) -> bool {
     ["eyJ", "of-the-map", "of-the-secret", "KUBERNETES_SERVICE_HOST=10.0.0.1"]
         .iter()
         .all(|text| log.contains(text))
 }
 
 /// Waits until the shop works, in the run of its containers with this number.
-async fn works(site: &Site, reader: &Value, run: u32) -> Result<()> {
+async fn wait_for_shop(site: &Site, reader: &Value, run: u32) -> Result<()> {
     let uid = reader["metadata"]["uid"].as_str().context("no uid")?;
     let log = site.data("edge").join(format!("edge/logs/default_reader_{uid}/c/{run}.log"));
     eventually("the shop to work", || async {
-        let said = fs::read_to_string(&log)?;
-        ensure!(has_everything(&said), "{said}");
-        let friend = fetched(site, 18081).await?;
+        let output = fs::read_to_string(&log)?;
+        ensure!(has_expected_output(&output), "{output}");
+        let friend = fetch_via_pod(site, 18081).await?;
         ensure!(friend.starts_with("HTTP/1.1 200") && friend.contains("web"), "{friend}");
-        let stranger = fetched(site, 18082).await?;
+        let stranger = fetch_via_pod(site, 18082).await?;
         ensure!(stranger.contains("cannot fetch"), "{stranger}");
         Ok(())
     })
@@ -90,7 +90,7 @@ async fn works(site: &Site, reader: &Value, run: u32) -> Result<()> {
 }
 
 /// Exchanges the certificates of `node` for ones that have ended, as a year does.
-pub(crate) fn expire(site: &Site, node: &str, uid: &Value) -> Result<()> {
+pub(crate) fn expire_certificates(site: &Site, node: &str, uid: &Value) -> Result<()> {
     let pki = Pki::load_or_create(Some(&site.data("master").join("pki")))?;
     let client = CertRequest::client(&format!("system:node:{node}"), Some("system:nodes"));
     let serving = CertRequest { sans: vec![node.to_owned()], ..client.clone() };
@@ -117,7 +117,7 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     crate::output(&site.data("master"), &["image", "push", hello, "default/web:latest"]);
     site.apply(SHOP).await?;
     let reader = site.ready(&format!("{PODS}/reader")).await?;
-    works(&site, &reader, 0).await?;
+    wait_for_shop(&site, &reader, 0).await?;
     for pod in ["web", "friend", "stranger"] {
         site.ready(&format!("{PODS}/{pod}")).await?;
     }
@@ -126,9 +126,9 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     // An orderly stop saves the last routing at once, where a running agent takes a second or two.
     drop(master);
     stop(agent)?;
-    expire(&site, "edge", &node["metadata"]["uid"])?;
+    expire_certificates(&site, "edge", &node["metadata"]["uid"])?;
     let agent = start();
-    works(&site, &reader, 1).await?;
+    wait_for_shop(&site, &reader, 1).await?;
     let spool = site.data("edge").join("edge/kubelet/events.jsonl");
     eventually("events to be kept", || async {
         let kept = fs::read_to_string(&spool)?;
@@ -154,8 +154,9 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     // That needs the certificate for serving, too.
     let admin = site.admin().await;
     eventually("the log of the run without a master", || async {
-        let (_, log) = ask(&admin, "GET", &format!("{PODS}/reader/log?previous=true"), &Value::Null).await?;
-        ensure!(has_everything(&log), "{log}");
+        let (_, log) =
+            send_json(&admin, "GET", &format!("{PODS}/reader/log?previous=true"), &Value::Null).await?;
+        ensure!(has_expected_output(&log), "{log}");
         Ok(())
     })
     .await

@@ -7,8 +7,8 @@ use kube::api::{DeleteParams, PostParams};
 use kube::{Api, Client};
 use serde_json::json;
 
-use crate::failover::is_running;
-use crate::{LIMIT, coracle, output, started, url_of};
+use crate::failover::wait_for_pod;
+use crate::{TIMEOUT, coracle, output, spawn_until_line, url_of};
 
 /// A number as WebAssembly has it in its binary form.
 fn leb128(mut number: usize) -> Vec<u8> {
@@ -49,7 +49,7 @@ fn has_children(process: u32) -> bool {
 }
 
 async fn wait_for(pods: &Api<Pod>, name: &str, holds: impl Fn(&Pod) -> bool) {
-    let waited = tokio::time::timeout(LIMIT, async {
+    let waited = tokio::time::timeout(TIMEOUT, async {
         while !holds(&pods.get(name).await.unwrap()) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -70,7 +70,8 @@ fn a_large_module_holds_up_nobody() {
     let (data, file) = (dir.path().join("data"), dir.path().join("large.wasm"));
     std::fs::write(&file, large_module()).unwrap();
     output(&data, &["image", "load", file.to_str().unwrap(), "large:v1"]);
-    let (up, _) = started(coracle(&data, &["up", "--port", "0", "--node-ip", "127.0.0.13"]), "kubeconfig: ");
+    let (up, _) =
+        spawn_until_line(coracle(&data, &["up", "--port", "0", "--node-ip", "127.0.0.13"]), "kubeconfig: ");
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client: Client = coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap();
         let pods: Api<Pod> = Api::default_namespaced(client);
@@ -90,7 +91,7 @@ fn a_large_module_holds_up_nobody() {
         // Nobody wants it any more.
         assert!(has_children(up.0.id()));
         pods.delete("large", &DeleteParams::default().grace_period(0)).await.unwrap();
-        let ended = tokio::time::timeout(LIMIT, async {
+        let ended = tokio::time::timeout(TIMEOUT, async {
             while has_children(up.0.id()) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -104,7 +105,7 @@ fn a_large_module_holds_up_nobody() {
 async fn a_master_compiles_for_a_device() {
     let dir = tempfile::tempdir().unwrap();
     let (master, log) = (dir.path().join("master"), dir.path().join("device.log"));
-    let _up = started(coracle(&master, &["up", "--port", "0", "--node-ip", "auto"]), "kubeconfig: ");
+    let _up = spawn_until_line(coracle(&master, &["up", "--port", "0", "--node-ip", "auto"]), "kubeconfig: ");
     let setting = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
     let mut agent = std::process::Command::new("env");
     agent.args(setting("CORACLE_DEVICE_RUNNER", "").split_whitespace());
@@ -113,7 +114,7 @@ async fn a_master_compiles_for_a_device() {
     agent.args(["--disable-gateway", "--token", &output(&master, &["token", "create", "--agent"])]);
     agent.env("CORACLE_DATA_DIR", dir.path().join("device")).env_remove("RUST_LOG");
     agent.stderr(std::fs::File::create(&log).unwrap());
-    let _agent = started(agent, "node ");
+    let _agent = spawn_until_line(agent, "node ");
 
     let client = coracle_client::remote(&master.join("kubeconfig"), "test").await.unwrap();
     for node in ["device", "node-1"] {
@@ -121,7 +122,7 @@ async fn a_master_compiles_for_a_device() {
         let pod = json!({"metadata": {"name": node}, "spec": {"nodeName": node, "containers": [container]}});
         let pods: Api<Pod> = Api::default_namespaced(client.clone());
         pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
-        is_running(&master, node).await;
+        wait_for_pod(&master, node).await;
         let request = http::Request::get(format!("/api/v1/namespaces/default/pods/{node}:8080/proxy/"));
         assert!(client.request_text(request.body(Vec::new()).unwrap()).await.unwrap().contains(node));
     }

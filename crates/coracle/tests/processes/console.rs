@@ -7,27 +7,27 @@ use std::process::Command;
 
 use coracle_testkit::{skip, tool};
 
-use crate::{coracle, failure, output, start_master, started};
+use crate::{coracle, failure, output, spawn_until_line, start_master};
 
 /// The whole answer to a request in plain HTTP, at the server of an address that `coracle ui` printed.
-fn ask(url: &str, request_line: &str, body: &str) -> String {
+fn send(url: &str, request_line: &str, body: &str) -> String {
     let address = url.strip_prefix("http://").unwrap().split('/').next().unwrap();
-    ask_as(address, address, request_line, body)
+    send_with_host(address, address, request_line, body)
 }
 
-fn ask_as(address: &str, host: &str, request_line: &str, body: &str) -> String {
+fn send_with_host(address: &str, host: &str, request_line: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     let head = format!("Host: {host}\r\nConnection: close\r\nContent-Length: {}", body.len());
     stream.write_all(format!("{request_line} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // A refusal may be a reset.
-    let _ = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 fn signs_in(url: &str) -> bool {
     let code = url.split_once("/ui/#code=").unwrap().1;
-    ask(url, "POST /ui/api/session", &format!(r#"{{"code": "{code}"}}"#)).contains("\"token\"")
+    send(url, "POST /ui/api/session", &format!(r#"{{"code": "{code}"}}"#)).contains("\"token\"")
 }
 
 #[test]
@@ -41,21 +41,22 @@ fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
         output(data.path(), &["ui", "--no-open", "--direct"]).starts_with(&format!("{server}/ui/#code="))
     );
 
-    let (_forwarder, forwarded) = started(coracle(data.path(), &["ui", "--no-open", "--port", "0"]), "");
+    let (_forwarder, forwarded) =
+        spawn_until_line(coracle(data.path(), &["ui", "--no-open", "--port", "0"]), "");
     assert_ne!(forwarded.split('#').next(), local.split('#').next());
     assert!(signs_in(&forwarded));
-    let secrets = ask(&forwarded, "GET /api/v1/secrets", "");
+    let secrets = send(&forwarded, "GET /api/v1/secrets", "");
     assert!(secrets.contains("system:anonymous") && secrets.starts_with("HTTP/1.1 403"), "{secrets}");
     let port = forwarded.split('/').nth(2).unwrap();
     for (host, status) in [("localhost", 200), ("rebound.example", 421), ("localhost.example", 421)] {
-        let answer = ask_as(port, host, "GET /ui/api/config", "");
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {answer}");
+        let response = send_with_host(port, host, "GET /ui/api/config", "");
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{host}: {response}");
     }
 
-    let page = ask(&local, "GET /ui/", "");
+    let page = send(&local, "GET /ui/", "");
     if Path::new(env!("CORACLE_ROOT")).join("crates/coracle/console/index.html").exists() {
         let script = page.split('"').find(|text| text.starts_with("/ui/assets/") && text.ends_with(".js"));
-        assert!(ask(&local, &format!("GET {}", script.unwrap()), "").starts_with("HTTP/1.1 200"));
+        assert!(send(&local, &format!("GET {}", script.unwrap()), "").starts_with("HTTP/1.1 200"));
     } else {
         assert!(page.contains("cargo xtask ui"), "{page}");
     }
@@ -65,10 +66,10 @@ fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
 fn without_a_console_there_is_no_plain_http() {
     let data = tempfile::tempdir().unwrap();
     let server = coracle(data.path(), &["server", "--port", "0", "--peer-port", "0", "--no-console"]);
-    let _master = started(server, "kubeconfig: ");
+    let _master = spawn_until_line(server, "kubeconfig: ");
     assert!(failure(data.path(), &["ui", "--no-open"]).contains("no console"));
     let url = crate::url_of(data.path()).replace("https:", "http:");
-    assert!(!ask(&url, "GET /ui/api/config", "").starts_with("HTTP"));
+    assert!(!send(&url, "GET /ui/api/config", "").starts_with("HTTP"));
 }
 
 #[test]

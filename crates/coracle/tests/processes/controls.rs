@@ -7,7 +7,7 @@ use anyhow::ensure;
 use coracle_testkit::eventually;
 use serde_json::Value;
 
-use super::{Process, coracle, failure, output, started};
+use super::{Process, coracle, failure, output, spawn_until_line};
 
 const MANIFEST: &str = "apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -38,7 +38,7 @@ fn up(home: &Path, arguments: &[&str]) -> (Process, PathBuf) {
     let mut command =
         coracle(home, &["up", "--ephemeral", "--port=0", "--node-ip=auto", "--exit-with-stdin", "-ojson"]);
     command.args(arguments).env("XDG_CACHE_HOME", home).env("TMPDIR", home).stdin(Stdio::piped());
-    let (process, rest) = started(command, "{");
+    let (process, rest) = spawn_until_line(command, "{");
     let ready: Value = serde_json::from_str(&format!("{{{rest}")).unwrap();
     (process, ready["dataDir"].as_str().unwrap().into())
 }

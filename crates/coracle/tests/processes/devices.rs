@@ -32,7 +32,7 @@ async fn create(cluster: &Cluster, pod: Value) -> Result<()> {
 }
 
 /// Waits until the JSON of a pod's status has a text.
-async fn status_has(cluster: &Cluster, name: &str, text: &str) -> Result<()> {
+async fn wait_for_status(cluster: &Cluster, name: &str, text: &str) -> Result<()> {
     let pods = Api::<Pod>::default_namespaced(cluster.client());
     eventually(&format!("{text} in the status of {name}"), || async {
         let status = json!(pods.get(name).await?.status).to_string();
@@ -46,7 +46,7 @@ async fn status_has(cluster: &Cluster, name: &str, text: &str) -> Result<()> {
 async fn run(cluster: &Cluster, pod: Value) -> Result<String> {
     let name = pod["metadata"]["name"].as_str().context("no name")?.to_owned();
     create(cluster, pod).await?;
-    status_has(cluster, &name, "\"phase\":\"Succeeded\"").await?;
+    wait_for_status(cluster, &name, "\"phase\":\"Succeeded\"").await?;
     Ok(Api::<Pod>::default_namespaced(cluster.client()).logs(&name, &Default::default()).await?)
 }
 
@@ -67,7 +67,7 @@ async fn a_pod_has_the_device_that_it_requests_and_nobody_else_has() -> Result<(
 
     let echo = "echo ready > /dev/serial; echo got $(head -n 1 /dev/serial) > /dev/serial; cat /dev/serial";
     create(&cluster, with(pod("owner", echo), "serial")).await?;
-    status_has(&cluster, "owner", "\"running\"").await?;
+    wait_for_status(&cluster, "owner", "\"running\"").await?;
     let mut lines = BufReader::new(&line).lines();
     ensure!(lines.next().context("no line")??.trim() == "ready");
     (&line).write_all(b"21.5\n")?;
@@ -82,11 +82,11 @@ async fn a_pod_has_the_device_that_it_requests_and_nobody_else_has() -> Result<(
     second["spec"]["containers"][0] =
         json!({"name": "c", "image": "coracle.local/samples/cli", "args": steps});
     create(&cluster, with(second, "serial")).await?;
-    status_has(&cluster, "second", "Insufficient devices.coracle.dev/serial").await?;
+    wait_for_status(&cluster, "second", "Insufficient devices.coracle.dev/serial").await?;
     let mut intruder = with(pod("intruder", "true"), "serial");
     intruder["spec"]["nodeName"] = json!("node-1");
     create(&cluster, intruder).await?;
-    status_has(&cluster, "intruder", "UnexpectedAdmissionError").await?;
+    wait_for_status(&cluster, "intruder", "UnexpectedAdmissionError").await?;
     let script = "head -c 3 /dev/zeros | wc -c; echo x > /dev/zeros || echo refused; test -e /dev/serial || echo absent";
     let said = run(&cluster, with(pod("reader", script), "zeros")).await?;
     ensure!(
@@ -97,11 +97,11 @@ async fn a_pod_has_the_device_that_it_requests_and_nobody_else_has() -> Result<(
     // It waits for the device, which must not keep it from ending.
     let pods = Api::<Pod>::default_namespaced(cluster.client());
     pods.delete("owner", &Default::default()).await?;
-    status_has(&cluster, "second", "\"running\"").await?;
+    wait_for_status(&cluster, "second", "\"running\"").await?;
     ensure!(lines.next().context("no line")??.trim() == "next");
     // A line, and the end of the input.
     (&line).write_all(b"22.0\n\x04")?;
-    status_has(&cluster, "second", "Succeeded").await?;
+    wait_for_status(&cluster, "second", "Succeeded").await?;
     ensure!(pods.logs("second", &Default::default()).await?.trim() == "22.0");
     Ok(())
 }
@@ -161,7 +161,7 @@ async fn a_saved_volume_is_restored_on_another_node() -> Result<()> {
     ensure!(run(&cluster, with(pod("reader", "sha256sum /v/l"), "new", "node-2")).await? == written);
 
     create(&cluster, with(pod("user", "sleep 600"), "new", "node-2")).await?;
-    status_has(&cluster, "user", "\"running\"").await?;
+    wait_for_status(&cluster, "user", "\"running\"").await?;
     ensure!(failure(data, &["volume", "restore", "new", file, "--overwrite"]).contains("pod user uses"));
     Ok(())
 }

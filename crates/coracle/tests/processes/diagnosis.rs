@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::ensure;
 use coracle_testkit::eventually;
 
-use crate::{coracle, failure, output, started};
+use crate::{coracle, failure, output, spawn_until_line};
 
 const OBJECTS: &str = "
 apiVersion: v1
@@ -50,7 +50,7 @@ async fn a_broken_cluster_is_dumped_without_its_secrets() {
     std::fs::write(&manifest, OBJECTS).unwrap();
     let mut up = coracle(&data, &["up", "--port", "0", "--node-ip", "auto", "-o", "json", "-f"]);
     up.arg(manifest);
-    let _cluster = started(up, "{");
+    let _cluster = spawn_until_line(up, "{");
     let report = doctor(&data, &[]).1;
     assert!(
         report.contains("nodes that are Ready: 1") && report.contains("as at the API server"),

@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha512};
 
-use crate::{Process, coracle, failure, output, started};
+use crate::{Process, coracle, failure, output, spawn_until_line};
 
 const ETCD: &str = "--advertise-client-urls=http://127.0.0.1:0 --data-dir=DIR/etcd \
     --listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0 --unsafe-no-fsync=true";
@@ -79,10 +79,10 @@ impl Environment {
     }
 
     fn start(&self, line: &str, variables: &[(&str, &str)]) -> ControlPlane {
-        let (etcd, etcd_url) = started(self.command("etcd", ETCD), "etcd API: ");
+        let (etcd, etcd_url) = spawn_until_line(self.command("etcd", ETCD), "etcd API: ");
         let mut command = self.command("kube-apiserver", &line.replace("ETCD", &etcd_url));
         command.envs(variables.iter().copied()).stderr(File::create(self.dir.path().join("log")).unwrap());
-        let (api_server, url) = started(command, "API server: ");
+        let (api_server, url) = spawn_until_line(command, "API server: ");
         ControlPlane { api_server, etcd, etcd_url, url }
     }
 
@@ -120,7 +120,7 @@ fn base64(text: &str) -> String {
 }
 
 /// The answer, where text is a string; or the status code.
-async fn ask(client: &kube::Client, method: Method, path: &str, body: Value) -> Result<Value, u16> {
+async fn send(client: &kube::Client, method: Method, path: &str, body: Value) -> Result<Value, u16> {
     let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
     let request =
         http::Request::builder().method(method).uri(path).header("content-type", "application/json");
@@ -132,11 +132,11 @@ async fn ask(client: &kube::Client, method: Method, path: &str, body: Value) -> 
 }
 
 async fn get(client: &kube::Client, path: &str) -> Result<Value, u16> {
-    ask(client, Method::GET, path, Value::Null).await
+    send(client, Method::GET, path, Value::Null).await
 }
 
 async fn post(client: &kube::Client, path: &str, object: Value) -> Value {
-    ask(client, Method::POST, path, object).await.unwrap()
+    send(client, Method::POST, path, object).await.unwrap()
 }
 
 async fn gone(client: &kube::Client, path: &str) {
@@ -258,9 +258,9 @@ async fn the_controllers_of_a_list_run_and_no_others() {
     let uid = post(&admin, maps, named("owner")).await["metadata"]["uid"].take();
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
     post(&admin, maps, json!({"metadata": {"name": "owned", "ownerReferences": [owner]}})).await;
-    ask(&admin, Method::DELETE, &format!("{maps}/owner"), Value::Null).await.unwrap();
+    send(&admin, Method::DELETE, &format!("{maps}/owner"), Value::Null).await.unwrap();
     gone(&admin, &format!("{maps}/owned")).await;
-    ask(&admin, Method::DELETE, "/api/v1/namespaces/n", Value::Null).await.unwrap();
+    send(&admin, Method::DELETE, "/api/v1/namespaces/n", Value::Null).await.unwrap();
     gone(&admin, "/api/v1/namespaces/n").await;
     assert_eq!(get(&admin, &format!("{DEFAULT}/serviceaccounts/default")).await, Err(404));
     plane.stop();
@@ -298,7 +298,7 @@ async fn nodes_run_the_pods_of_a_deployment() {
 #[test]
 fn a_server_ends_when_the_test_that_started_it_is_killed() {
     let environment = Environment::new();
-    let (_etcd, url) = started(environment.command("etcd", ETCD), "etcd API: ");
+    let (_etcd, url) = spawn_until_line(environment.command("etcd", ETCD), "etcd API: ");
     let other_etcd = ETCD.replace("DIR/etcd", "DIR/other");
     for (program, line) in [("etcd", other_etcd), ("kube-apiserver", API_SERVER.replace("ETCD", &url))] {
         let mut test = Command::new("sh");
@@ -312,7 +312,7 @@ fn a_server_ends_when_the_test_that_started_it_is_killed() {
         // The server has the pipe's other end as long as it lives.
         let (ended, end) = std::sync::mpsc::channel();
         std::thread::spawn(move || ended.send(printed.read_to_end(&mut Vec::new())));
-        end.recv_timeout(crate::LIMIT).unwrap().unwrap();
+        end.recv_timeout(crate::TIMEOUT).unwrap().unwrap();
     }
 }
 
@@ -341,7 +341,7 @@ fn the_index_leads_to_an_archive_of_regular_files_with_its_hash() {
         dir.path(),
         &["envtest", "serve", "--as-version", "1.33", "--kubectl", curl.to_str().unwrap()],
     );
-    let (_server, url) = started(serve, "");
+    let (_server, url) = spawn_until_line(serve, "");
     let index: Value = serde_json::from_slice(&fetch(&url)).unwrap();
     let (name, entry) = index["releases"]["v1.36.0"].as_object().unwrap().iter().next().unwrap();
     assert!(name.starts_with("envtest-v1.36.0-") && name.ends_with("64.tar.gz"), "{name}");

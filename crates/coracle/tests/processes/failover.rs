@@ -14,16 +14,16 @@ use kube::Api;
 use kube::api::{ListParams, PostParams};
 use serde_json::json;
 
-use crate::{LIMIT, Process, coracle, output, start_master, started, url_of};
+use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_master, url_of};
 
 /// Says that a test runs in a network of its own.
 const INSIDE: &str = "CORACLE_TEST_OWN_NETWORK";
 /// Pause of the load between two writes.
-const LOAD_PAUSE: Duration = Duration::from_millis(5);
+const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long a master hears nothing of its nodes: 10 s in which it still renews their Leases, their grace of 50 s, a
 /// review, and time to do harm.
-const SILENCE: Duration = Duration::from_secs(78);
+const PARTITION_DURATION: Duration = Duration::from_secs(78);
 
 async fn client(data: &Path) -> kube::Client {
     coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap()
@@ -37,7 +37,7 @@ fn pod(name: &str, node: &str) -> Pod {
 }
 
 /// Waits until a pod of the default namespace is Ready.
-pub(crate) async fn is_running(data: &Path, name: &str) {
+pub(crate) async fn wait_for_pod(data: &Path, name: &str) {
     let pods: Api<Pod> = Api::default_namespaced(client(data).await);
     eventually(&format!("{name} to be Ready"), || async {
         let pod = pods.get(name).await?;
@@ -98,7 +98,7 @@ fn connections_that_go_dead_are_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let (master, worker) = (dir.path().join("master"), dir.path().join("worker"));
     let server = coracle(&master, &["apiserver", "--port", "0", "--peer-port", "0"]);
-    let _server = started(server, "kubeconfig: ");
+    let _server = spawn_until_line(server, "kubeconfig: ");
     let kubeconfig = master.join("kubeconfig");
     let alone = |part: &str| {
         let part =
@@ -162,9 +162,9 @@ fn a_master_that_is_cut_off_evicts_nobody() {
                 "effect": "NoExecute", "tolerationSeconds": 0}]);
             pod.spec.as_mut().unwrap().tolerations = serde_json::from_value(toleration).unwrap();
             pods.create(&PostParams::default(), &pod).await.unwrap();
-            is_running(&master, &format!("on-{node}")).await;
+            wait_for_pod(&master, &format!("on-{node}")).await;
         }
-        pods_of(&master).await.unwrap()
+        pod_restarts(&master).await.unwrap()
     });
     let port = url.rsplit_once(':').unwrap().1;
     let rules = format!(
@@ -172,15 +172,15 @@ fn a_master_that_is_cut_off_evicts_nobody() {
          add rule ip cut in tcp dport {port} drop; add rule ip cut in tcp sport {port} drop"
     );
     assert!(Command::new("nft").arg(rules).status().unwrap().success());
-    std::thread::sleep(SILENCE);
+    std::thread::sleep(PARTITION_DURATION);
     assert!(Command::new("nft").arg("delete table ip cut").status().unwrap().success());
     runtime.block_on(async {
-        tokio::join!(beats(&master, "a"), beats(&master, "b"));
+        tokio::join!(wait_for_heartbeat(&master, "a"), wait_for_heartbeat(&master, "b"));
         let events: Api<Event> = Api::default_namespaced(client(&master).await);
         let events = events.list(&ListParams::default()).await.unwrap();
         let reasons: BTreeSet<_> = events.into_iter().filter_map(|event| event.reason).collect();
         assert!(reasons.contains("EvictionsStopped"), "{reasons:?}");
-        assert_eq!(pods_of(&master).await.unwrap(), before);
+        assert_eq!(pod_restarts(&master).await.unwrap(), before);
     });
 }
 
@@ -195,24 +195,24 @@ async fn write_steadily(masters: &[PathBuf], stop: &AtomicBool) -> Vec<String> {
     while !stop.load(Ordering::Acquire) {
         let name = format!("load-{}", names.len());
         let map: ConfigMap = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
-        let began = Instant::now();
+        let started_at = Instant::now();
         for maps in clients.iter().cycle().skip(names.len()) {
             match maps.create(&PostParams::default(), &map).await {
                 Ok(_) => break,
                 // An earlier attempt has got through, although its answer has not.
                 Err(kube::Error::Api(status)) if status.code == 409 => break,
-                Err(error) => assert!(began.elapsed() < LIMIT, "{name}: {error}"),
+                Err(error) => assert!(started_at.elapsed() < TIMEOUT, "{name}: {error}"),
             }
-            tokio::time::sleep(LOAD_PAUSE).await;
+            tokio::time::sleep(WRITE_INTERVAL).await;
         }
         names.push(name);
-        tokio::time::sleep(LOAD_PAUSE).await;
+        tokio::time::sleep(WRITE_INTERVAL).await;
     }
     names
 }
 
 /// Since when each node is Ready, and the pods with their restarts.
-async fn condition(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+async fn cluster_state(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let client = client(data).await;
     let mut all = BTreeMap::new();
     for node in Api::<Node>::all(client).list(&ListParams::default()).await? {
@@ -221,31 +221,31 @@ async fn condition(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
         let ready = ready.map(|ready| format!("{} since {:?}", ready.status, ready.last_transition_time));
         all.insert(node.metadata.name.unwrap_or_default(), ready.unwrap_or_default());
     }
-    all.extend(pods_of(data).await?);
+    all.extend(pod_restarts(data).await?);
     Ok(all)
 }
 
 /// The pods with their restarts; those that are to end are not among them.
-async fn pods_of(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+async fn pod_restarts(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let pods: Api<Pod> = Api::default_namespaced(client(data).await);
-    let staying = pods.list(&ListParams::default()).await?.into_iter();
-    let staying = staying.filter(|pod| pod.metadata.deletion_timestamp.is_none());
-    let told = staying.map(|pod| {
+    let live = pods.list(&ListParams::default()).await?.into_iter();
+    let live = live.filter(|pod| pod.metadata.deletion_timestamp.is_none());
+    let entries = live.map(|pod| {
         let containers = pod.status.and_then(|status| status.container_statuses).unwrap_or_default();
         let restarts: i32 = containers.iter().map(|container| container.restart_count).sum();
         let uid = pod.metadata.uid.unwrap_or_default();
         (pod.metadata.name.unwrap_or_default(), format!("{uid} restarted {restarts} times"))
     });
-    Ok(told.collect())
+    Ok(entries.collect())
 }
 
 /// Waits until the node tells some master that it lives, later than now.
-async fn beats(data: &Path, node: &str) {
+async fn wait_for_heartbeat(data: &Path, node: &str) {
     let leases: Api<Lease> = Api::namespaced(client(data).await, "kube-node-lease");
-    let began = k8s_openapi::jiff::Timestamp::now();
+    let started_at = k8s_openapi::jiff::Timestamp::now();
     eventually(&format!("{node} to renew its lease"), || async {
         let renewed = leases.get(node).await?.spec.and_then(|spec| spec.renew_time);
-        anyhow::ensure!(renewed.as_ref().is_some_and(|time| time.0 > began), "{renewed:?}");
+        anyhow::ensure!(renewed.as_ref().is_some_and(|time| time.0 > started_at), "{renewed:?}");
         Ok(())
     })
     .await
@@ -261,7 +261,7 @@ fn each_master_may_die_in_turn() {
     let start = |index: usize, more: &[&str]| {
         let ip = format!("127.{}.{low}.{}", 128 + high % 100, index + 1);
         let own = ["server", "--bind-address", &ip, "--port", "6443", "--peer-port", "2380"];
-        started(coracle(&masters[index], &[&own, more].concat()), "kubeconfig: ").0
+        spawn_until_line(coracle(&masters[index], &[&own, more].concat()), "kubeconfig: ").0
     };
     let first = start(0, &[]);
     let url = url_of(&masters[0]);
@@ -285,9 +285,9 @@ fn each_master_may_die_in_turn() {
             })
             .await
             .unwrap();
-            is_running(&masters[0], &format!("on-{node}")).await;
+            wait_for_pod(&masters[0], &format!("on-{node}")).await;
         }
-        condition(&masters[0]).await.unwrap()
+        cluster_state(&masters[0]).await.unwrap()
     };
     let before = runtime.block_on(pods);
     let stop = AtomicBool::new(false);
@@ -300,8 +300,10 @@ fn each_master_may_die_in_turn() {
             processes[index].0.kill().unwrap();
             processes[index].0.wait().unwrap();
             let other = &masters[(index + 1) % masters.len()];
-            runtime.block_on(async { tokio::join!(beats(other, "a"), beats(other, "b")) });
-            assert_eq!(runtime.block_on(condition(other)).unwrap(), before);
+            runtime.block_on(async {
+                tokio::join!(wait_for_heartbeat(other, "a"), wait_for_heartbeat(other, "b"))
+            });
+            assert_eq!(runtime.block_on(cluster_state(other)).unwrap(), before);
             processes[index] = start(index, &[]);
         }
         stop.store(true, Ordering::Release);
@@ -312,7 +314,7 @@ fn each_master_may_die_in_turn() {
         for name in &written {
             maps.get(name).await.unwrap();
         }
-        assert_eq!(condition(&masters[0]).await.unwrap(), before);
+        assert_eq!(cluster_state(&masters[0]).await.unwrap(), before);
     });
     drop(agents);
 }

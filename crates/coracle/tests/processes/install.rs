@@ -6,7 +6,7 @@ use std::process::Command;
 
 use coracle_testkit::tool;
 
-use crate::{coracle, failure, output, start_master, started};
+use crate::{coracle, failure, output, spawn_until_line, start_master};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
 
@@ -76,6 +76,6 @@ fn the_command_of_a_users_service_joins_the_cluster() {
     let (name, value) = variables.lines().next().unwrap().split_once('=').unwrap();
     let mut command = Command::new(words.next().unwrap());
     command.args(words).env(name, value.trim_matches('"'));
-    let _agent = started(command, "node edge is running");
+    let _agent = spawn_until_line(command, "node edge is running");
     assert!(root.join("state/edge").is_dir());
 }

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::Api;
 use kube::config::Kubeconfig;
 
-use crate::{output, started};
+use crate::{output, spawn_until_line};
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "/wasm-samples/prebuilt/hello.wasm");
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: app},
@@ -57,7 +57,7 @@ async fn a_container_is_started_read_and_given_images_and_manifests() {
     let line = "server --disable=traefik --tls-san=localhost --bind-address=127.0.0.1 --https-listen-port=0";
     let mut server = named("coracle", root, &format!("{line} --node-ip={}", addresses.first()));
     server.env("K3S_KUBECONFIG_MODE", "644");
-    let (_server, _) = started(server, "Node controller sync successful");
+    let (_server, _) = spawn_until_line(server, "Node controller sync successful");
 
     let file = root.join("etc/rancher/k3s/k3s.yaml");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o644);

@@ -9,11 +9,11 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use serde_json::json;
 
-use crate::{coracle, output, started};
+use crate::{coracle, output, spawn_until_line};
 
 const GUIDE: &str = include_str!("../../../../docs/languages.md");
 /// Longest time until a program answers: its interpreter has tens of megabytes to be compiled.
-const COMPILE_LIMIT: Duration = Duration::from_secs(600);
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The source that the guide shows for a file.
 fn source(name: &str) -> &'static str {
@@ -49,7 +49,8 @@ fn javascript_and_python_answer_requests() {
         let file = work.join(format!("{name}.wasm"));
         output(&data, &["image", "load", file.to_str().unwrap(), &format!("{name}:v1")]);
     }
-    let (_up, _) = started(coracle(&data, &["up", "--port", "0", "--node-ip", "127.0.0.14"]), "kubeconfig: ");
+    let (_up, _) =
+        spawn_until_line(coracle(&data, &["up", "--port", "0", "--node-ip", "127.0.0.14"]), "kubeconfig: ");
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client: Client = coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap();
         let pods: Api<k8s_openapi::api::core::v1::Pod> = Api::default_namespaced(client.clone());
@@ -58,7 +59,7 @@ fn javascript_and_python_answer_requests() {
                 "spec": {"containers": [{"name": "c", "image": format!("{name}:v1")}]}});
             pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
             let path = format!("/api/v1/namespaces/default/pods/{name}:8080/proxy/");
-            let answered = tokio::time::timeout(COMPILE_LIMIT, async {
+            let answered = tokio::time::timeout(COMPILE_TIMEOUT, async {
                 loop {
                     let request = http::Request::get(&path).body(Vec::new()).unwrap();
                     match client.request_text(request).await {

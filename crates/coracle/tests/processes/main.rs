@@ -31,7 +31,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Longest time that anything here may take.
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A process that ends with the test.
 struct Process(Child);
@@ -64,7 +64,7 @@ fn failure(data: &Path, arguments: &[&str]) -> String {
 /// A master, and its URL.
 fn start_master(data: &Path) -> (Process, String) {
     let server = coracle(data, &["server", "--port", "0", "--peer-port", "0"]);
-    let (server, _) = started(server, "kubeconfig: ");
+    let (server, _) = spawn_until_line(server, "kubeconfig: ");
     (server, url_of(data))
 }
 
@@ -76,10 +76,10 @@ fn url_of(data: &Path) -> String {
 }
 
 /// A process that has printed a line which begins so, and the rest of that line.
-fn started(mut command: Command, beginning: &str) -> (Process, String) {
+fn spawn_until_line(mut command: Command, prefix: &str) -> (Process, String) {
     let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(process.0.stdout.take().unwrap()).lines();
-    let line = lines.find_map(|line| line.unwrap().strip_prefix(beginning).map(str::to_owned));
+    let line = lines.find_map(|line| line.unwrap().strip_prefix(prefix).map(str::to_owned));
     std::thread::spawn(move || lines.for_each(drop));
     (process, line.expect("it does not start"))
 }

@@ -11,7 +11,7 @@ use kube::Api;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
-use crate::{LIMIT, coracle, failure, url_of};
+use crate::{TIMEOUT, coracle, failure, url_of};
 
 /// Runs a command to its end.
 fn run(data: &Path, arguments: &[&str]) -> Output {
@@ -20,14 +20,14 @@ fn run(data: &Path, arguments: &[&str]) -> Output {
 
 /// Runs a command until it succeeds, and gives its output.
 fn eventually(data: &Path, arguments: &[&str]) -> String {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let output = run(data, arguments);
         if output.status.success() {
             return String::from_utf8(output.stdout).unwrap();
         }
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(began.elapsed() < LIMIT, "{arguments:?}: {said}");
+        assert!(started_at.elapsed() < TIMEOUT, "{arguments:?}: {said}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -65,14 +65,14 @@ impl Drop for Master {
 }
 
 /// Ids and names of the members that a master lists, by role.
-fn named(data: &Path, role: &str) -> Vec<(String, String)> {
+fn members_with_names(data: &Path, role: &str) -> Vec<(String, String)> {
     let listed = eventually(data, &["store", "member", "ls"]);
     let rows = listed.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
     rows.filter(|row| row[1] == role).map(|row| (row[0].to_owned(), row[2].to_owned())).collect()
 }
 
 fn members(data: &Path, role: &str) -> Vec<String> {
-    named(data, role).into_iter().map(|(id, _)| id).collect()
+    members_with_names(data, role).into_iter().map(|(id, _)| id).collect()
 }
 
 /// Stops a master that leads while others write: none of their writes fails.
@@ -94,7 +94,7 @@ fn stop_cleanly(leader: &mut Master, other: &Path) {
 }
 
 /// Shows that some master's controllers work: a new namespace gets its ServiceAccount.
-fn a_namespace_is_furnished(data: &Path) {
+fn assert_controllers_run(data: &Path) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let work = async {
         let client = coracle_client::remote(&data.join("kubeconfig"), "test").await.unwrap();
@@ -105,7 +105,7 @@ fn a_namespace_is_furnished(data: &Path) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    runtime.block_on(async { tokio::time::timeout(LIMIT, work).await }).expect("nobody runs controllers");
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await }).expect("nobody runs controllers");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn three_masters_join_lose_one_and_get_another() {
     first.signal(Signal::KILL);
     eventually(&at(2), &["token"]);
     assert_eq!(eventually(&at(3), &["token", "ls"]).lines().count(), 4);
-    a_namespace_is_furnished(&at(3));
+    assert_controllers_run(&at(3));
 
     // It comes back as it was, or is taken out and another takes its place.
     drop(first);
@@ -145,9 +145,9 @@ fn three_masters_join_lose_one_and_get_another() {
 
     // A clean stop of whoever leads costs no write.
     let mut masters = [("m2", second), ("m3", third), ("m4", fourth)];
-    let leads = named(&at(4), "leader").remove(0).1;
-    let other = if leads == "m4" { 3 } else { 4 };
-    let leader = masters.iter_mut().find(|(name, _)| *name == leads).unwrap();
+    let leader_name = members_with_names(&at(4), "leader").remove(0).1;
+    let other = if leader_name == "m4" { 3 } else { 4 };
+    let leader = masters.iter_mut().find(|(name, _)| *name == leader_name).unwrap();
     stop_cleanly(&mut leader.1, &at(other));
     let tokens = eventually(&at(other), &["token", "ls"]).lines().count();
     drop(masters);

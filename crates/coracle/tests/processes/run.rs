@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 
 use coracle_testkit::tool;
 
-use crate::{Process, coracle, failure, output, started, url_of};
+use crate::{Process, coracle, failure, output, spawn_until_line, url_of};
 
 const HELLO: &[u8] = include_bytes!("../../../../wasm-samples/prebuilt/hello.wasm");
 const CLI: &[u8] = include_bytes!("../../../../wasm-samples/prebuilt/cli.wasm");
 
 fn up(data: &Path) -> Process {
-    started(
+    spawn_until_line(
         coracle(data, &["up", "--port", "0", "--gateway-http-port", "0", "--gateway-https-port", "0"]),
         "kubeconfig: ",
     )

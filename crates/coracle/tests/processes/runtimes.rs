@@ -17,8 +17,8 @@ use kube::api::PostParams;
 use serde_json::json;
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::agents::is_ready;
-use crate::{LIMIT, Process, coracle, output, start_master, started};
+use crate::agents::wait_until_ready;
+use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_master};
 
 /// gRPC's `UNIMPLEMENTED`.
 const UNIMPLEMENTED: &str = "12";
@@ -58,7 +58,7 @@ fn a_runtime_that_tells_no_events_is_asked() {
     std::fs::write(&kubeconfig, text).unwrap();
     let alone = ["runtime", "--node-name", "edge", "--node-ip", "127.0.0.12", "--kubeconfig"];
     let alone = [&alone[..], &[kubeconfig.to_str().unwrap()]].concat();
-    let (_runtime, socket) = started(coracle(&dir.path().join("runtime"), &alone), "CRI: ");
+    let (_runtime, socket) = spawn_until_line(coracle(&dir.path().join("runtime"), &alone), "CRI: ");
 
     let tokio = tokio::runtime::Runtime::new().unwrap();
     let less = dir.path().join("less.sock");
@@ -70,7 +70,7 @@ fn a_runtime_that_tells_no_events_is_asked() {
     let join = [&own[..], &[&endpoint, "--server", &url, "--token", &token]].concat();
     let began = Timestamp::now();
     let _agent = Process(coracle(&worker, &join).spawn().unwrap());
-    is_ready(&master, began);
+    wait_until_ready(&master, began);
 
     let pod = json!({"metadata": {"name": "brief"}, "spec": {"restartPolicy": "Never", "containers": [{
         "name": "c", "image": "coracle.local/samples/toolbox:latest", "command": ["sleep", "2"]}]}});
@@ -83,6 +83,6 @@ fn a_runtime_that_tells_no_events_is_asked() {
         }
     };
     // Everything is listed each minute in any case.
-    let ended = tokio.block_on(async { tokio::time::timeout(LIMIT / 3, ended).await });
+    let ended = tokio.block_on(async { tokio::time::timeout(TIMEOUT / 3, ended).await });
     ended.expect("nobody sees that the container has ended");
 }

@@ -9,7 +9,7 @@ use coracle_testkit::eventually;
 use http::Request;
 use serde_json::Value;
 
-use crate::{Process, coracle, output, started};
+use crate::{Process, coracle, output, spawn_until_line};
 
 pub(crate) struct Site {
     pub(crate) dir: tempfile::TempDir,
@@ -40,7 +40,7 @@ impl Site {
 
     pub(crate) fn start_master(&self) -> Process {
         let arguments = ["server", "--name", "m", "--bind-address", &self.ip(0), "--peer-port", "2380"];
-        started(coracle(&self.data("master"), &arguments), "kubeconfig: ").0
+        spawn_until_line(coracle(&self.data("master"), &arguments), "kubeconfig: ").0
     }
 
     pub(crate) fn token(&self) -> String {
@@ -52,8 +52,8 @@ impl Site {
         let (ip, url) = (self.ip(index), self.url());
         let own = ["agent", "--node-name", name, "--node-ip", &ip, "--server", &url, "--token", token];
         // How full the disk of this machine is must not matter.
-        let room = ["--eviction-hard=", "--image-gc-high-threshold=100"];
-        started(coracle(&self.data(name), &[&own[..], &room, more].concat()), "node ").0
+        let disk_flags = ["--eviction-hard=", "--image-gc-high-threshold=100"];
+        spawn_until_line(coracle(&self.data(name), &[&own[..], &disk_flags, more].concat()), "node ").0
     }
 
     pub(crate) async fn admin(&self) -> kube::Client {
@@ -96,11 +96,11 @@ impl Site {
     }
 
     /// Waits until the object at `path` is as `is_so` wants it.
-    pub(crate) async fn until(&self, path: &str, is_so: impl Fn(&Value) -> bool) -> Result<Value> {
+    pub(crate) async fn until(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
         let client = self.admin().await;
         eventually(path, || async {
             let object: Value = client.request(Request::get(path).body(Vec::new())?).await?;
-            ensure!(is_so(&object), "{object}");
+            ensure!(condition(&object), "{object}");
             Ok(object)
         })
         .await
@@ -117,7 +117,7 @@ impl Site {
 }
 
 /// The code and the body of an answer. The body of a `PATCH` is a merge patch.
-pub(crate) async fn ask(
+pub(crate) async fn send_json(
     client: &kube::Client,
     method: &str,
     path: &str,
@@ -129,7 +129,7 @@ pub(crate) async fn ask(
 }
 
 pub(crate) async fn send(client: &kube::Client, request: Request<Vec<u8>>) -> Result<(u16, String)> {
-    let answer = client.send(request.map(Into::into)).await?;
-    let code = answer.status().as_u16();
-    Ok((code, String::from_utf8_lossy(&answer.into_body().collect_bytes().await?).into_owned()))
+    let response = client.send(request.map(Into::into)).await?;
+    let code = response.status().as_u16();
+    Ok((code, String::from_utf8_lossy(&response.into_body().collect_bytes().await?).into_owned()))
 }

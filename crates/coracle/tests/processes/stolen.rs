@@ -8,8 +8,8 @@ use coracle_testkit::eventually;
 use http::Request;
 use serde_json::{Value, json};
 
-use crate::autonomy::expire;
-use crate::site::{Site, ask, send};
+use crate::autonomy::expire_certificates;
+use crate::site::{Site, send, send_json};
 
 const NODE: &str = "/api/v1/nodes/edge";
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -43,7 +43,7 @@ spec:
 ";
 
 /// A site whose device `edge` has been carried off; its master, and the uid of its Node.
-async fn robbed() -> Result<(Site, crate::Process, String, Value)> {
+async fn site_with_stolen_device() -> Result<(Site, crate::Process, String, Value)> {
     let site = Site::new();
     let master = site.start_master();
     let token = site.token();
@@ -54,7 +54,7 @@ async fn robbed() -> Result<(Site, crate::Process, String, Value)> {
 }
 
 async fn code(client: &kube::Client, path: &str) -> Result<u16> {
-    Ok(ask(client, "GET", path, &Value::Null).await?.0)
+    Ok(send_json(client, "GET", path, &Value::Null).await?.0)
 }
 
 async fn until_code(client: &kube::Client, path: &str, wanted: u16) -> Result<()> {
@@ -76,21 +76,21 @@ fn mirror_pod(node_uid: &Value) -> Value {
 
 #[tokio::test]
 async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
-    let (site, _master, _, uid) = robbed().await?;
+    let (site, _master, _, uid) = site_with_stolen_device().await?;
     site.apply(OBJECTS).await?;
     let (admin, key) = (site.admin().await, site.credential("edge"));
     let (node, proxy) = (site.client(Some(&key), None), site.client(Some(&key), PROXY));
     let blob = |repository: &str| format!("/v2/default/{repository}/blobs/{}", Digest::of(b"1"));
     for repository in ["own", "other"] {
         let upload = format!("/v2/default/{repository}/blobs/uploads/?digest={}", Digest::of(b"1"));
-        ensure!(ask(&admin, "POST", &upload, &json!(1)).await?.0 == 201);
+        ensure!(send_json(&admin, "POST", &upload, &json!(1)).await?.0 == 201);
     }
     site.until(GATEWAY_SECRETS, |list| list["items"][0].is_object()).await?;
     until_code(&node, "/api/v1/namespaces/default/secrets/own", 200).await?;
     until_code(&node, &blob("own"), 200).await?;
 
     // A pod that it writes itself gets it neither a Service's traffic nor an image.
-    let (created, mirror) = ask(&node, "POST", PODS, &mirror_pod(&uid)).await?;
+    let (created, mirror) = send_json(&node, "POST", PODS, &mirror_pod(&uid)).await?;
     ensure!(created == 201 && !mirror.contains("bank"), "{mirror}");
     until_code(&node, &format!("{PODS}/mirror"), 200).await?;
     let labels = |labels: Value| json!({"metadata": {"labels": labels}});
@@ -119,14 +119,14 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
     ];
     for (method, path, body) in &attempts {
         for client in [&node, &proxy] {
-            let (code, answer) = ask(client, method, path, body).await?;
+            let (code, answer) = send_json(client, method, path, body).await?;
             ensure!(code == 403, "{method} {path}: {code} {answer}");
         }
     }
     ensure!(code(&site.client(Some(&key), Some("system:node:other")), "/version").await? == 403);
 
     sees_only_labels_of_others(&proxy).await?;
-    ensure!(ask(&admin, "PATCH", NODE, &grant).await?.0 == 200);
+    ensure!(send_json(&admin, "PATCH", NODE, &grant).await?.0 == 200);
     until_code(&proxy, GATEWAY_SECRETS, 200).await
 }
 
@@ -152,11 +152,11 @@ async fn sees_only_labels_of_others(proxy: &kube::Client) -> Result<()> {
 }
 
 /// Asks for a new certificate by the key of an old one; the answer's code.
-async fn by_key(site: &Site, old: &Credential) -> Result<u16> {
+async fn renew_by_key(site: &Site, old: &Credential) -> Result<u16> {
     let request =
         CertRequest::client("system:node:edge", Some("system:nodes")).to_pkcs10_with(&old.key_pem)?;
     let body = json!({"certificate": old.cert_pem, "request": request});
-    Ok(ask(&site.client(None, None), "POST", "/coracle/v1/node-certificates", &body).await?.0)
+    Ok(send_json(&site.client(None, None), "POST", "/coracle/v1/node-certificates", &body).await?.0)
 }
 
 /// A certificate for a key of the thief's own, as a renewal gets it.
@@ -166,7 +166,8 @@ async fn spare_key(site: &Site, node: &kube::Client) -> Result<Credential> {
     let spec = json!({"signerName": "kubernetes.io/kube-apiserver-client-kubelet", "request": base64.encode(request),
         "usages": ["digital signature", "client auth"]});
     ensure!(
-        ask(node, "POST", REQUESTS, &json!({"metadata": {"name": "spare"}, "spec": spec})).await?.0 == 201
+        send_json(node, "POST", REQUESTS, &json!({"metadata": {"name": "spare"}, "spec": spec})).await?.0
+            == 201
     );
     let signed =
         site.until(&format!("{REQUESTS}/spare"), |it| it["status"]["certificate"].is_string()).await?;
@@ -176,26 +177,28 @@ async fn spare_key(site: &Site, node: &kube::Client) -> Result<Credential> {
 
 #[tokio::test]
 async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> Result<()> {
-    let (site, _master, token, uid) = robbed().await?;
+    let (site, _master, token, uid) = site_with_stolen_device().await?;
     let key = site.credential("edge");
     let (node, proxy) = (site.client(Some(&key), None), site.client(Some(&key), PROXY));
     let spare = site.client(Some(&spare_key(&site, &node).await?), None);
-    ensure!(code(&spare, NODE).await? == 200 && by_key(&site, &key).await? == 201);
+    ensure!(code(&spare, NODE).await? == 200 && renew_by_key(&site, &key).await? == 201);
     let watch = Request::get("/api/v1/services?watch=true").body(Vec::new().into())?;
     let watch = proxy.send(watch).await?;
 
-    ensure!(ask(&site.admin().await, "DELETE", NODE, &Value::Null).await?.0 == 200);
+    ensure!(send_json(&site.admin().await, "DELETE", NODE, &Value::Null).await?.0 == 200);
     until_code(&node, "/version", 401).await?;
     site.apply("{apiVersion: v1, kind: Service, metadata: {name: later}, spec: {ports: [{port: 80}]}}")
         .await?;
-    let seen = tokio::time::timeout(crate::LIMIT, watch.into_body().collect_bytes()).await??;
+    let seen = tokio::time::timeout(crate::TIMEOUT, watch.into_body().collect_bytes()).await??;
     ensure!(!String::from_utf8_lossy(&seen).contains("later"));
     let is_shut_out = || async {
         for client in [&node, &proxy, &spare] {
             ensure!(code(client, "/api/v1/services").await? == 401 && code(client, "/v2/").await? == 401);
         }
-        ensure!(ask(&node, "POST", "/api/v1/nodes", &json!({"metadata": {"name": "edge"}})).await?.0 == 401);
-        ensure!(by_key(&site, &key).await? == 401);
+        ensure!(
+            send_json(&node, "POST", "/api/v1/nodes", &json!({"metadata": {"name": "edge"}})).await?.0 == 401
+        );
+        ensure!(renew_by_key(&site, &key).await? == 401);
         Ok(())
     };
     is_shut_out().await?;
@@ -203,7 +206,7 @@ async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> R
     // The device itself does not use the token of its command line again; a join would be over by now.
     drop(site.start_agent("edge", 1, &token, &[]));
     ensure!(code(&site.admin().await, NODE).await? == 404);
-    expire(&site, "edge", &uid)?;
+    expire_certificates(&site, "edge", &uid)?;
     let _agent = site.start_agent("edge", 1, &site.token(), &[]);
     site.ready(NODE).await?;
     is_shut_out().await

@@ -31,7 +31,7 @@ async fn a_cluster_reports_as_json_takes_images_and_ends_with_its_input() {
     pods.create(&Default::default(), &serde_json::from_str(&pod).unwrap()).await.unwrap();
     let running =
         kube::runtime::wait::await_condition(pods, "p", kube::runtime::conditions::is_pod_running());
-    tokio::time::timeout(crate::LIMIT, running).await.unwrap().unwrap();
+    tokio::time::timeout(crate::TIMEOUT, running).await.unwrap().unwrap();
 
     drop(up.0.stdin.take());
     assert!(lines.next().is_none());

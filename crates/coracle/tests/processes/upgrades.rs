@@ -100,28 +100,28 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     let (old, new) = (version(0), version(1));
 
     let forged = Signer::new(site.data("forger"))?.release(&new, 1, RUN)?;
-    let said = failure(&data, &upgrade(&["--from", &forged]));
-    ensure!(said.contains("master/m: SHA256SUMS is not signed by a key"), "{said}");
+    let printed = failure(&data, &upgrade(&["--from", &forged]));
+    ensure!(printed.contains("master/m: SHA256SUMS is not signed by a key"), "{printed}");
     let good =
         signer.release(&new, 1, &format!("echo $1 >> {}/started; {RUN}", site.dir.path().display()))?;
     ensure!(failure(&data, &upgrade(&["--from", &good, "--nodes-only"])).contains("masters first"));
     ensure!(output(&data, &upgrade(&["--from", &good, "--masters-only"])) == format!("master/m runs {new}"));
 
     // The first node returns to the old program by itself, and the second is never asked.
-    let said = failure(&data, &upgrade(&["--from", &signer.release(&new, 1, "exit 3")?, "--nodes-only"]));
-    ensure!(said.contains(&format!("node/a: {new} failed, and {old} runs again")), "{said}");
+    let printed = failure(&data, &upgrade(&["--from", &signer.release(&new, 1, "exit 3")?, "--nodes-only"]));
+    ensure!(printed.contains(&format!("node/a: {new} failed, and {old} runs again")), "{printed}");
     ensure!(!site.data("b").join("releases").exists());
 
     site.ready("/api/v1/nodes/a").await?;
-    let said = output(&data, &upgrade(&["--from", &good]));
-    ensure!(said == format!("master/m runs {new}\nnode/a runs {new}\nnode/b runs {new}"), "{said}");
+    let printed = output(&data, &upgrade(&["--from", &good]));
+    ensure!(printed == format!("master/m runs {new}\nnode/a runs {new}\nnode/b runs {new}"), "{printed}");
     // The installed program hands over to the release after a reboot, too.
     drop(b);
     let _b = site.start_agent("b", 2, &token, &[]);
     ensure!(fs::read_to_string(site.data("started"))? == "server\nagent\nagent\nagent\n");
 
-    let said = output(&data, &upgrade(&["--rollback", &new, "--nodes", "a", "--nodes-only"]));
-    ensure!(said == format!("node/a runs {old}"), "{said}");
+    let printed = output(&data, &upgrade(&["--rollback", &new, "--nodes", "a", "--nodes-only"]));
+    ensure!(printed == format!("node/a runs {old}"), "{printed}");
     let is_back = |now: &Value| {
         let status = &now["status"];
         let container = &status["containerStatuses"][0];
@@ -156,8 +156,8 @@ async fn a_machine_alone_takes_a_file_and_gets_its_data_back() -> Result<()> {
     // It converts the data, and then hangs.
     let converted = "format=2\noldest-reader=2\n";
     let script = format!("cd $CORACLE_DATA_DIR; printf '{converted}' > VERSION; rm -r store; exec sleep 600");
-    let said = refusal(&signer.release(&new, 2, &script)?, &["--timeout", "2s"]);
-    ensure!(said.contains(&format!("{old} runs again: it did not report in")), "{said}");
+    let printed = refusal(&signer.release(&new, 2, &script)?, &["--timeout", "2s"]);
+    ensure!(printed.contains(&format!("{old} runs again: it did not report in")), "{printed}");
     let kept = "/api/v1/namespaces/default/configmaps/kept";
     site.until(kept, |_| true).await?;
 
@@ -165,8 +165,8 @@ async fn a_machine_alone_takes_a_file_and_gets_its_data_back() -> Result<()> {
     fs::write(data.join("VERSION"), converted)?;
     site.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: lost}}").await?;
     ensure!(failure(&data, &upgrade(&["--local", "--rollback", &new])).contains("--restore-data"));
-    let said = output(&data, &upgrade(&["--local", "--rollback", &new, "--restore-data"]));
-    ensure!(said == format!("this machine runs {old}"), "{said}");
+    let printed = output(&data, &upgrade(&["--local", "--rollback", &new, "--restore-data"]));
+    ensure!(printed == format!("this machine runs {old}"), "{printed}");
     let is_as_before = |list: &Value| list.to_string().contains("kept") && !list.to_string().contains("lost");
     site.until("/api/v1/namespaces/default/configmaps", is_as_before).await.map(drop)
 }

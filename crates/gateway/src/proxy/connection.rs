@@ -43,7 +43,7 @@ pub(crate) struct Port {
     /// As objects name it.
     pub(crate) number: u16,
     /// As the host has it.
-    pub(crate) open_as: u16,
+    pub(crate) bound_port: u16,
     pub(crate) router: ArcSwap<Router>,
 }
 
@@ -80,10 +80,10 @@ pub(crate) struct Connection {
 pub(crate) struct Activity {
     /// Answers and uploads that have not ended.
     in_flight: AtomicUsize,
-    has_moved: AtomicBool,
+    has_progress: AtomicBool,
     is_write_blocked: AtomicBool,
     /// The longest silence that the rule of any request has allowed, in seconds.
-    silence_s_max: AtomicU64,
+    idle_timeout_s: AtomicU64,
     /// What HTTP/1 has read since the last request ended.
     head: Mutex<Vec<u8>>,
 }
@@ -121,9 +121,9 @@ impl Connection {
 
     /// Where a client that has named the port `named` reaches `port`. One that has come to 8080 for 80 finds 443 at
     /// 8443; before one that has named 80 stands somebody who maps the ports.
-    pub(super) fn reachable_port(&self, port: u16, named: Option<u16>) -> u16 {
+    pub(super) fn reachable_port(&self, port: u16, requested_port: Option<u16>) -> u16 {
         let open = self.shared.open_ports.load().0.get(&port).copied().flatten();
-        open.filter(|_| named == Some(self.port.open_as)).unwrap_or(port)
+        open.filter(|_| requested_port == Some(self.port.bound_port)).unwrap_or(port)
     }
 }
 
@@ -133,12 +133,12 @@ impl Activity {
     }
 
     /// Whether a request began, or a byte of a body or an answer moved, since the last call.
-    pub(crate) fn take_has_moved(&self) -> bool {
-        self.has_moved.swap(false, Ordering::Relaxed)
+    pub(crate) fn take_progress(&self) -> bool {
+        self.has_progress.swap(false, Ordering::Relaxed)
     }
 
-    pub(crate) fn silence_max(&self) -> Duration {
-        Duration::from_secs(self.silence_s_max.load(Ordering::Relaxed))
+    pub(crate) fn idle_timeout(&self) -> Duration {
+        Duration::from_secs(self.idle_timeout_s.load(Ordering::Relaxed))
     }
 
     /// Whether a head of HTTP/1 has begun and not ended.
@@ -148,16 +148,16 @@ impl Activity {
     }
 
     /// Gives back the memory for heads.
-    pub(crate) fn forget_head(&self) {
+    pub(crate) fn release_head(&self) {
         *self.head.lock() = Vec::new();
     }
 
-    pub(super) fn moved(&self) {
-        self.has_moved.store(true, Ordering::Relaxed);
+    pub(super) fn mark_progress(&self) {
+        self.has_progress.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn allow_silence(&self, time: Duration) {
-        self.silence_s_max.fetch_max(time.as_secs(), Ordering::Relaxed);
+    pub(super) fn extend_idle_timeout(&self, timeout: Duration) {
+        self.idle_timeout_s.fetch_max(timeout.as_secs(), Ordering::Relaxed);
     }
 
     /// Shows what was read for the request that begins now. It has the request's head unless that was pipelined.
@@ -171,23 +171,23 @@ impl Activity {
 
 /// For HTTP/1. The frames that HTTP/2 exchanges by itself say nothing of its requests.
 impl Observer for Arc<Connection> {
-    fn received(&self, bytes: &[u8]) {
+    fn on_read(&self, bytes: &[u8]) {
         if self.activity.in_flight.load(Ordering::Relaxed) > 0 {
-            return self.activity.moved();
+            return self.activity.mark_progress();
         }
         let mut head = self.activity.head.lock();
-        let room = RECORDED_BYTES_MAX.saturating_sub(head.len());
-        head.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        let available = RECORDED_BYTES_MAX.saturating_sub(head.len());
+        head.extend_from_slice(&bytes[..bytes.len().min(available)]);
     }
 
-    fn sent(&self, is_blocked: bool) {
-        self.flushed(is_blocked);
+    fn on_write(&self, is_blocked: bool) {
+        self.on_flush(is_blocked);
         if !is_blocked {
-            self.activity.moved();
+            self.activity.mark_progress();
         }
     }
 
-    fn flushed(&self, is_blocked: bool) {
+    fn on_flush(&self, is_blocked: bool) {
         self.activity.is_write_blocked.store(is_blocked, Ordering::Relaxed);
     }
 }
@@ -195,7 +195,7 @@ impl Observer for Arc<Connection> {
 impl InFlight {
     pub(super) fn begin(connection: Arc<Connection>) -> Self {
         connection.activity.in_flight.fetch_add(1, Ordering::Relaxed);
-        connection.activity.moved();
+        connection.activity.mark_progress();
         Self(connection)
     }
 }
@@ -211,6 +211,6 @@ impl std::ops::Deref for InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         self.0.activity.in_flight.fetch_sub(1, Ordering::Relaxed);
-        self.0.activity.moved();
+        self.0.activity.mark_progress();
     }
 }

@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, Sleep};
 
 use super::connection::{Connection, InFlight};
-use super::forward::{IDLE, Lease};
+use super::forward::{IDLE_TIMEOUT, Lease};
 use crate::body::{BodyError, IncomingBody, RequestBody, Upload};
 use crate::io::splice;
 use crate::refusal::Refusal;
@@ -24,7 +24,7 @@ use crate::routing::{Backend, Rule};
 use crate::telemetry::{Outcome, RequestSummary};
 
 /// How long a WebSocket or a stream of TLS may be silent, unless its rule says.
-pub(crate) const TUNNEL_IDLE: Duration = Duration::from_secs(3600);
+pub(crate) const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The status of a request whose client has gone before it had one.
 const CLIENT_CLOSED: u16 = 499;
 
@@ -35,7 +35,7 @@ pub(super) struct Exchange {
     pub(super) deadline: Option<Instant>,
     /// Of a Service that scales to zero.
     pub(super) load: Option<coracle_client::load::InFlight>,
-    began: Instant,
+    started_at: Instant,
     summary: Option<Box<RequestSummary>>,
     rule: Option<Arc<Rule>>,
     /// Index among the rule's.
@@ -53,7 +53,7 @@ pub(super) struct Exchange {
 
 /// Where the body of an answer comes from.
 pub(super) enum Content {
-    Own(Bytes),
+    Local(Bytes),
     Endpoint(IncomingBody),
     /// It has none, and then the client's connection and the endpoint's are joined.
     Tunnel((OnUpgrade, OnUpgrade)),
@@ -80,14 +80,14 @@ impl Exchange {
                 uri: head.uri.clone(),
                 version: head.version,
                 user_agent: head.headers.get(USER_AGENT).cloned(),
-                span: telemetry.exporter.as_ref().and_then(|exporter| exporter.begin(&mut head.headers)),
+                span: telemetry.exporter.as_ref().and_then(|exporter| exporter.start_span(&mut head.headers)),
             })
         });
         Box::new(Self {
             connection: InFlight::begin(connection),
             deadline: None,
             load: None,
-            began: Instant::now(),
+            started_at: Instant::now(),
             summary,
             rule: None,
             backend: None,
@@ -101,44 +101,49 @@ impl Exchange {
         })
     }
 
-    pub(super) fn routed(&mut self, rule: &Arc<Rule>, head: &Parts) {
-        self.deadline = rule.timeouts.request.map(|time| self.began + time);
-        self.connection.activity.allow_silence(rule.timeouts.idle.unwrap_or(IDLE));
+    pub(super) fn set_rule(&mut self, rule: &Arc<Rule>, head: &Parts) {
+        self.deadline = rule.timeouts.request.map(|time| self.started_at + time);
+        self.connection.activity.extend_idle_timeout(rule.timeouts.idle.unwrap_or(IDLE_TIMEOUT));
         self.origin = head.headers.get(ORIGIN).cloned();
         self.rule = Some(Arc::clone(rule));
     }
 
-    pub(super) fn chosen<'a>(&mut self, rule: &'a Rule, backend: usize) -> &'a Backend {
+    pub(super) fn set_backend<'a>(&mut self, rule: &'a Rule, backend: usize) -> &'a Backend {
         self.backend = Some(backend);
         &rule.backends[backend]
     }
 
     /// The client's body, as the endpoint gets it.
-    pub(super) fn upload(&mut self, body: IncomingBody, bytes_max: u64) -> RequestBody {
+    pub(super) fn start_upload(&mut self, body: IncomingBody, bytes_max: u64) -> RequestBody {
         if body.incoming.is_end_stream() {
             return RequestBody::Empty;
         }
         let in_flight = InFlight::begin(Arc::clone(&self.connection));
         let upload = Arc::clone(self.upload.insert(Arc::default()));
-        RequestBody::of_client(body, bytes_max, upload, Box::new(move || in_flight.activity.moved()))
+        RequestBody::from_client(
+            body,
+            bytes_max,
+            upload,
+            Box::new(move || in_flight.activity.mark_progress()),
+        )
     }
 
-    pub(super) fn uploading(&self) -> Option<Arc<Upload>> {
+    pub(super) fn upload_progress(&self) -> Option<Arc<Upload>> {
         self.upload.clone()
     }
 
-    pub(super) fn answered(&mut self, lease: Lease) {
+    pub(super) fn set_lease(&mut self, lease: Lease) {
         self.deadline = lease.deadline;
         self.lease = Some(lease);
     }
 
-    pub(super) fn refused(&mut self, refusal: Refusal) {
+    pub(super) fn set_refusal(&mut self, refusal: Refusal) {
         self.refusal = Some(refusal);
     }
 
     /// Applies the filters of the way back, and hands the exchange to the body.
-    pub(super) fn respond(mut self: Box<Self>, answer: Response<Content>) -> Response<ResponseBody> {
-        let (mut head, content) = answer.into_parts();
+    pub(super) fn respond(mut self: Box<Self>, response: Response<Content>) -> Response<ResponseBody> {
+        let (mut head, content) = response.into_parts();
         self.status = self.refusal.as_ref().map_or(head.status, |refusal| refusal.status).as_u16();
         let filters = self
             .backend()
@@ -153,7 +158,7 @@ impl Exchange {
         let body = match content {
             Content::Tunnel(upgrades) => {
                 tokio::spawn(self.tunnel(upgrades));
-                ResponseBody { content: Content::Own(Bytes::new()), exchange: None, timer: None }
+                ResponseBody { content: Content::Local(Bytes::new()), exchange: None, timer: None }
             }
             content => ResponseBody { content, exchange: Some(self), timer: None },
         };
@@ -162,7 +167,7 @@ impl Exchange {
 
     async fn tunnel(self: Box<Self>, (client, endpoint): (OnUpgrade, OnUpgrade)) {
         if let Ok((client, endpoint)) = tokio::try_join!(client, endpoint) {
-            let idle = self.idle_limit().unwrap_or(TUNNEL_IDLE);
+            let idle = self.idle_timeout().unwrap_or(TUNNEL_IDLE_TIMEOUT);
             splice(Box::new(TokioIo::new(client)), Box::new(TokioIo::new(endpoint)), idle).await;
         }
     }
@@ -171,7 +176,7 @@ impl Exchange {
         self.rule.as_ref()?.backends.get(self.backend?)
     }
 
-    fn idle_limit(&self) -> Option<Duration> {
+    fn idle_timeout(&self) -> Option<Duration> {
         self.rule.as_ref()?.timeouts.idle
     }
 
@@ -181,14 +186,14 @@ impl Exchange {
 
     /// Ready when the deadline has passed, or no byte of either body has moved for the rule's idle time.
     fn poll_timeout(&self, timer: &mut Option<(Pin<Box<Sleep>>, u64)>, cx: &mut Context<'_>) -> Poll<()> {
-        let moved = self.bytes_sent + self.bytes_received();
+        let transferred = self.bytes_sent + self.bytes_received();
         let end = || {
-            let silent = Instant::now() + self.idle_limit().unwrap_or(IDLE);
-            self.deadline.map_or(silent, |deadline| deadline.min(silent))
+            let idle_deadline = Instant::now() + self.idle_timeout().unwrap_or(IDLE_TIMEOUT);
+            self.deadline.map_or(idle_deadline, |deadline| deadline.min(idle_deadline))
         };
-        let (sleep, moved_before) =
-            timer.get_or_insert_with(|| (Box::pin(tokio::time::sleep_until(end())), moved));
-        if std::mem::replace(moved_before, moved) != moved {
+        let (sleep, last_transferred) =
+            timer.get_or_insert_with(|| (Box::pin(tokio::time::sleep_until(end())), transferred));
+        if std::mem::replace(last_transferred, transferred) != transferred {
             sleep.as_mut().reset(end());
         }
         sleep.as_mut().poll(cx)
@@ -207,14 +212,14 @@ impl Drop for Exchange {
             service: upstream.map_or("", |upstream| &upstream.port.name),
             endpoint: self.lease.as_ref().map(|lease| (lease.endpoint.host.as_str(), lease.endpoint.port)),
             status: self.status,
-            error: self.refusal.as_ref().map(|refusal| &*refusal.why).or(self.failure.as_deref()),
-            duration: self.began.elapsed(),
+            error: self.refusal.as_ref().map(|refusal| &*refusal.message).or(self.failure.as_deref()),
+            duration: self.started_at.elapsed(),
             bytes_received: self.bytes_received(),
             bytes_sent: self.bytes_sent,
         };
         let metrics = self.rule.as_ref().map_or(&telemetry.metrics.unrouted, |rule| {
             let cached = self.backend().map_or(&rule.metrics, |backend| &backend.metrics);
-            cached.get_or_init(|| telemetry.metrics.of(&rule.source, outcome.service))
+            cached.get_or_init(|| telemetry.metrics.for_route(&rule.source, outcome.service))
         });
         metrics.observe(&outcome);
         if let Some(summary) = &self.summary {
@@ -245,10 +250,10 @@ impl Body for ResponseBody {
                     Some(Err(BodyError::TimedOut))
                 }
             },
-            Content::Own(bytes) if !bytes.is_empty() => Some(Ok(Frame::data(std::mem::take(bytes)))),
-            Content::Own(_) | Content::Tunnel(_) => None,
+            Content::Local(bytes) if !bytes.is_empty() => Some(Ok(Frame::data(std::mem::take(bytes)))),
+            Content::Local(_) | Content::Tunnel(_) => None,
         };
-        exchange.connection.activity.moved();
+        exchange.connection.activity.mark_progress();
         match &frame {
             Some(Ok(frame)) => exchange.bytes_sent += frame.data_ref().map_or(0, |data| data.len() as u64),
             Some(Err(error)) => exchange.failure = Some(format!("the answer broke off: {error}")),
@@ -259,7 +264,7 @@ impl Body for ResponseBody {
 
     fn is_end_stream(&self) -> bool {
         match &self.content {
-            Content::Own(bytes) => bytes.is_empty(),
+            Content::Local(bytes) => bytes.is_empty(),
             Content::Endpoint(body) => body.incoming.is_end_stream(),
             Content::Tunnel(_) => true,
         }
@@ -267,7 +272,7 @@ impl Body for ResponseBody {
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Own(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Content::Local(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Content::Endpoint(body) => body.incoming.size_hint(),
             Content::Tunnel(_) => SizeHint::with_exact(0),
         }

@@ -20,10 +20,10 @@ use super::headers::user_agent;
 use crate::body::{RequestBody, Upload, UploadState};
 use crate::io::BoxIo;
 use crate::refusal::Refusal;
-use crate::upstream::{Endpoint, Endpoints, Failures, Pool, PoolKey, Preference, Sender, Upstream};
+use crate::upstream::{AffinityKey, Endpoint, Endpoints, Failures, Pool, PoolKey, Sender, Upstream};
 
 /// How long an exchange may be silent, unless its rule says. Streams of events and of gRPC are often so for minutes.
-pub(super) const IDLE: Duration = Duration::from_secs(300);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a connection to an endpoint may take, unless the rule says.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A refusal that takes longer is a NetworkPolicy's: the network waits three seconds for one that allows.
@@ -37,7 +37,7 @@ static MIRRORS: Semaphore = Semaphore::const_new(1024);
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The way of one request.
-pub(super) struct Forward<'a> {
+pub(super) struct Forwarder<'a> {
     pub(super) connection: &'a Connection,
     pub(super) upstream: &'a Upstream,
     pub(super) timeouts: Timeouts,
@@ -45,11 +45,11 @@ pub(super) struct Forward<'a> {
     pub(super) session: Option<u64>,
     pub(super) upload: Option<Arc<Upload>>,
     /// Whether the request counts as load of a Service that scales to zero, so that a pod will come for it.
-    pub(super) wakes: bool,
+    pub(super) activates: bool,
 }
 
 /// The head of an endpoint's answer.
-pub(super) struct Answer {
+pub(super) struct UpstreamResponse {
     pub(super) response: Response<Incoming>,
     pub(super) lease: Lease,
 }
@@ -64,10 +64,10 @@ pub(super) struct Lease {
     pool_key: Option<PoolKey>,
 }
 
-impl<'a> Forward<'a> {
+impl<'a> Forwarder<'a> {
     /// With the gateway's defaults.
-    fn plain(connection: &'a Connection, upstream: &'a Upstream, wakes: bool) -> Self {
-        Self { connection, upstream, timeouts: Timeouts::default(), session: None, upload: None, wakes }
+    fn with_defaults(connection: &'a Connection, upstream: &'a Upstream, activates: bool) -> Self {
+        Self { connection, upstream, timeouts: Timeouts::default(), session: None, upload: None, activates }
     }
 
     /// The answer, by `deadline` if there is one.
@@ -75,7 +75,7 @@ impl<'a> Forward<'a> {
         &self,
         request: Request<RequestBody>,
         deadline: Option<Instant>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<UpstreamResponse, Refusal> {
         let (mut next, mut attempts) = (Some(request), Attempts::default());
         for _ in 0..SENDS_MAX {
             if next.is_none() {
@@ -89,23 +89,23 @@ impl<'a> Forward<'a> {
                 None => self.lease(&mut attempts).await?,
             };
             let Some(request) = next.take() else { break };
-            let of_try = self.timeouts.backend_request.map(|time| Instant::now() + time);
-            lease.deadline = deadline.into_iter().chain(of_try).min();
+            let attempt_deadline = self.timeouts.backend_request.map(|time| Instant::now() + time);
+            lease.deadline = deadline.into_iter().chain(attempt_deadline).min();
             let (head, body) = request.into_parts();
-            let is_repeatable = head.method.is_idempotent() && matches!(body, RequestBody::Empty);
-            let spare = is_repeatable.then(|| head.clone());
-            let answer = pin!(sender.send(Request::from_parts(head, body)));
-            match self.in_time(answer, lease.deadline).await? {
+            let is_retryable = head.method.is_idempotent() && matches!(body, RequestBody::Empty);
+            let retry_head = is_retryable.then(|| head.clone());
+            let pending = pin!(sender.send(Request::from_parts(head, body)));
+            match self.await_response(pending, lease.deadline).await? {
                 Ok(response) => {
                     lease.sender = Some(sender);
-                    return Ok(Answer { response, lease });
+                    return Ok(UpstreamResponse { response, lease });
                 }
                 Err(mut failure) => {
                     debug!(endpoint = lease.endpoint.host, error = ?failure.error(), "a request has no answer");
                     attempts.failures.broken.push(lease.endpoint);
                     next = failure
                         .take_message()
-                        .or_else(|| Some(Request::from_parts(spare?, RequestBody::Empty)));
+                        .or_else(|| Some(Request::from_parts(retry_head?, RequestBody::Empty)));
                 }
             }
         }
@@ -119,20 +119,21 @@ impl<'a> Forward<'a> {
     }
 
     /// Waits for an answer for as long as the upload moves, and the rule's idle time beyond.
-    async fn in_time<T>(
+    async fn await_response<T>(
         &self,
-        mut answer: Pin<&mut impl Future<Output = T>>,
+        mut pending: Pin<&mut impl Future<Output = T>>,
         deadline: Option<Instant>,
     ) -> Result<T, Refusal> {
         let uploaded = || self.upload.as_ref().map(|upload| upload.bytes());
         loop {
-            let (before, silent) = (uploaded(), Instant::now() + self.timeouts.idle.unwrap_or(IDLE));
-            let end = deadline.map_or(silent, |deadline| deadline.min(silent));
-            match timeout_at(end, &mut answer).await {
-                Ok(answer) => return Ok(answer),
-                Err(_) if end == silent && uploaded() != before => {}
+            let (before, idle_deadline) =
+                (uploaded(), Instant::now() + self.timeouts.idle.unwrap_or(IDLE_TIMEOUT));
+            let end = deadline.map_or(idle_deadline, |deadline| deadline.min(idle_deadline));
+            match timeout_at(end, &mut pending).await {
+                Ok(pending) => return Ok(pending),
+                Err(_) if end == idle_deadline && uploaded() != before => {}
                 Err(_)
-                    if self.upload.as_ref().is_some_and(|it| it.state() == UploadState::WaitsForClient) =>
+                    if self.upload.as_ref().is_some_and(|it| it.state() == UploadState::AwaitingClient) =>
                 {
                     return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body did not come in time"));
                 }
@@ -174,12 +175,12 @@ impl<'a> Forward<'a> {
         attempts: &mut Attempts,
     ) -> Result<(Arc<Endpoint>, Arc<Endpoints>), Refusal> {
         let endpoints = self.upstream.endpoints();
-        let preference = Preference { client: self.connection.client, session: self.session };
-        if self.wakes {
-            return Box::pin(self.await_endpoint(preference, attempts)).await;
+        let affinity = AffinityKey { client: self.connection.client, session: self.session };
+        if self.activates {
+            return Box::pin(self.await_endpoint(affinity, attempts)).await;
         }
         let refused = attempts.failures.refused.len();
-        match self.upstream.pick(&endpoints, preference, &attempts.failures) {
+        match self.upstream.pick(&endpoints, affinity, &attempts.failures) {
             Some(endpoint) if refused < CONNECTS_MAX => Ok((endpoint, endpoints)),
             None if refused == 0 => Err(Refusal::new(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -193,26 +194,26 @@ impl<'a> Forward<'a> {
     /// refuses before the gateway hears of it, and one that has just started may not listen yet.
     async fn await_endpoint(
         &self,
-        preference: Preference,
+        affinity: AffinityKey,
         attempts: &mut Attempts,
     ) -> Result<(Arc<Endpoint>, Arc<Endpoints>), Refusal> {
-        let unavailable = |why: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why);
-        let mut place = None;
+        let unavailable = |message: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message);
+        let mut permit = None;
         // Those are avoided for a while, and then tried again.
         attempts.failures.refused.clear();
         loop {
             let changed = self.upstream.changed();
             let endpoints = self.upstream.endpoints();
-            let endpoint = self.upstream.pick(&endpoints, preference, &attempts.failures);
-            let avoided = endpoint.as_ref().and_then(|endpoint| endpoint.avoided_for());
+            let endpoint = self.upstream.pick(&endpoints, affinity, &attempts.failures);
+            let ejected = endpoint.as_ref().and_then(|endpoint| endpoint.ejected_for());
             let wait_max =
                 endpoints.activation.as_ref().map_or(Duration::ZERO, |activation| activation.timeout);
-            if let (Some(endpoint), None) = (endpoint, avoided) {
+            if let (Some(endpoint), None) = (endpoint, ejected) {
                 return Ok((endpoint, endpoints));
             }
-            let left =
+            let remaining =
                 wait_max.saturating_sub(attempts.first_wait.get_or_insert_with(Instant::now).elapsed());
-            if left.is_zero() {
+            if remaining.is_zero() {
                 // The cause is in the log. It may name files and hosts, which are no visitor's business.
                 let unreported = self
                     .connection
@@ -224,17 +225,17 @@ impl<'a> Forward<'a> {
                 let reason = unreported.or(known).unwrap_or("none is known to have failed");
                 return Err(unavailable(format!("no pod became ready in time: {reason}")));
             }
-            if place.is_none() {
-                place = Some(
+            if permit.is_none() {
+                permit = Some(
                     self.upstream
                         .waiting
                         .try_acquire()
                         .map_err(|_| unavailable("too many requests wait for a pod".to_owned()))?,
                 );
-                self.connection.activity.allow_silence(wait_max);
+                self.connection.activity.extend_idle_timeout(wait_max);
             }
             // Whichever comes first, it looks again.
-            let _ = timeout(avoided.map_or(left, |avoided| avoided.min(left)), changed).await;
+            let _ = timeout(ejected.map_or(remaining, |ejected| ejected.min(remaining)), changed).await;
         }
     }
 
@@ -245,23 +246,23 @@ impl<'a> Forward<'a> {
 
     /// `None` where another endpoint may do.
     async fn connect(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Result<Option<BoxIo>, Refusal> {
-        let (shared, began) = (&self.connection.shared, Instant::now());
+        let (shared, started_at) = (&self.connection.shared, Instant::now());
         let connect =
             self.upstream.connect(endpoint, self.connection.client, &shared.network, &shared.certificates);
         let error = match timeout(self.timeouts.connect.unwrap_or(CONNECT_TIMEOUT), connect).await {
             Ok(Ok(io)) => {
-                endpoint.connected();
+                endpoint.record_success();
                 return Ok(Some(io));
             }
             // That says nothing of the endpoint, and holds for the others too.
-            Ok(Err(_)) if endpoints.is_isolated && began.elapsed() > POLICY_REFUSAL_MIN => {
+            Ok(Err(_)) if endpoints.is_isolated && started_at.elapsed() > POLICY_REFUSAL_MIN => {
                 return Err(unreachable());
             }
             Ok(Err(error)) => error,
             Err(elapsed) => elapsed.into(),
         };
         debug!(endpoint = endpoint.host, port = endpoint.port, %error, "an endpoint was not reached");
-        endpoint.failed(began.elapsed());
+        endpoint.record_failure(started_at.elapsed());
         Ok(None)
     }
 }
@@ -289,11 +290,11 @@ pub(crate) async fn connect_stream(
     upstream: &Upstream,
 ) -> Result<(BoxIo, Option<InFlight>), Refusal> {
     let load = upstream.begin_load(&connection.shared.reporter, "", "");
-    let forward = Forward::plain(connection, upstream, load.is_some());
+    let forwarder = Forwarder::with_defaults(connection, upstream, load.is_some());
     let mut attempts = Attempts::default();
     loop {
-        let (endpoint, endpoints) = forward.next_endpoint(&mut attempts).await?;
-        if let Some(io) = forward.connect(&endpoint, &endpoints).await? {
+        let (endpoint, endpoints) = forwarder.next_endpoint(&mut attempts).await?;
+        if let Some(io) = forwarder.connect(&endpoint, &endpoints).await? {
             return Ok((io, load));
         }
         attempts.failures.refused.push(endpoint);
@@ -311,8 +312,8 @@ pub(super) fn mirror(connection: &Arc<Connection>, upstream: Arc<Upstream>, requ
             request.uri().path(),
             user_agent(request.headers()),
         );
-        let forward = Forward::plain(&connection, &upstream, load.is_some());
-        if let Ok(Answer { mut response, mut lease }) = forward.send(request, None).await {
+        let forwarder = Forwarder::with_defaults(&connection, &upstream, load.is_some());
+        if let Ok(UpstreamResponse { mut response, mut lease }) = forwarder.send(request, None).await {
             while let Some(Ok(_)) = response.body_mut().frame().await {}
             lease.release(&connection.pool);
         }

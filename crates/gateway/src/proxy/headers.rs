@@ -67,7 +67,9 @@ pub(super) fn prepare_request(
         headers.get(UPGRADE).filter(|it| !is_h2c(it) && has_token(headers, &CONNECTION, "upgrade")).cloned();
     let wants_trailers = has_token(headers, &TE, "trailers");
     // hyper answers `Expect` when the body is first read.
-    remove_hop_by_hop(headers, |name| *name == EXPECT || (!connection.is_trusted && tells_of_client(name)));
+    remove_hop_by_hop(headers, |name| {
+        *name == EXPECT || (!connection.is_trusted && is_forwarding_header(name))
+    });
     if wants_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
@@ -136,7 +138,7 @@ fn add_forwarded(headers: &mut HeaderMap, connection: &Connection, target: &Targ
 }
 
 /// Servers in the manner of CGI read `_` as `-`.
-fn tells_of_client(name: &HeaderName) -> bool {
+fn is_forwarding_header(name: &HeaderName) -> bool {
     let starts = |start: &str| {
         let mut given = name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
         start.bytes().all(|byte| given.next() == Some(byte))
@@ -153,17 +155,17 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> bool
             "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
         )
     };
-    let mut gone = SmallVec::<[HeaderName; 4]>::new();
+    let mut to_remove = SmallVec::<[HeaderName; 4]>::new();
     for (name, value) in &*headers {
         if is_hop_by_hop(name) || also(name) {
-            gone.push(name.clone());
+            to_remove.push(name.clone());
         }
         if *name == CONNECTION && value != "keep-alive" {
             let named = tokens(value).filter_map(|name| HeaderName::from_bytes(name).ok());
-            gone.extend(named.filter(|name| *name != HOST && *name != CONTENT_LENGTH));
+            to_remove.extend(named.filter(|name| *name != HOST && *name != CONTENT_LENGTH));
         }
     }
-    for name in &gone {
+    for name in &to_remove {
         headers.remove(name);
     }
 }

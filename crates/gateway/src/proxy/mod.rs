@@ -18,9 +18,9 @@ use hyper::body::Incoming;
 
 pub(crate) use self::connection::{Connection, Port, Shared, TlsSession};
 use self::exchange::{Content, Exchange};
-pub(crate) use self::exchange::{ResponseBody, TUNNEL_IDLE};
+pub(crate) use self::exchange::{ResponseBody, TUNNEL_IDLE_TIMEOUT};
 pub(crate) use self::forward::connect_stream;
-use self::forward::{Answer, Forward};
+use self::forward::{Forwarder, UpstreamResponse};
 use self::target::Target;
 use crate::body::{IncomingBody, RequestBody};
 use crate::refusal::Refusal;
@@ -35,14 +35,14 @@ pub(crate) async fn handle(
     let (mut head, body) = request.into_parts();
     let mut exchange = Exchange::begin(connection, &mut head);
     let (is_grpc, is_head) = (headers::is_grpc(&head.headers), head.method == http::Method::HEAD);
-    let answer = serve(&mut exchange, head, body).await.unwrap_or_else(|refusal| {
+    let reply = serve(&mut exchange, head, body).await.unwrap_or_else(|refusal| {
         let response = refusal
             .to_response(is_grpc)
-            .map(|text| Content::Own(if is_head { bytes::Bytes::new() } else { text }));
-        exchange.refused(refusal);
+            .map(|text| Content::Local(if is_head { bytes::Bytes::new() } else { text }));
+        exchange.set_refusal(refusal);
         response
     });
-    Ok(exchange.respond(answer))
+    Ok(exchange.respond(reply))
 }
 
 async fn serve(
@@ -52,55 +52,58 @@ async fn serve(
 ) -> Result<Response<Content>, Refusal> {
     let connection = Arc::clone(&exchange.connection);
     headers::check_framing(&head, &connection)?;
-    let target = Target::take(&mut head)?;
-    if let Some(answer) = connection.shared.challenges.http_answer(target.host(), head.uri.path()) {
-        return Ok(Response::new(Content::Own(answer)));
+    let target = Target::from_request(&mut head)?;
+    if let Some(reply) = connection.shared.challenges.http01_response(target.host(), head.uri.path()) {
+        return Ok(Response::new(Content::Local(reply)));
     }
     let router = connection.port.router.load_full();
-    let listener = listener(&router, &connection, target.host())?;
+    let listener = find_listener(&router, &connection, target.host())?;
     let route = router.route(listener, target.host(), &head);
     let route = route.ok_or(Refusal::new(StatusCode::NOT_FOUND, "no route has this host and path"))?;
     let rule = Arc::clone(&route.rule);
-    exchange.routed(&rule, &head);
+    exchange.set_rule(&rule, &head);
     if body.size_hint().lower() > rule.body_bytes_max {
         return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large"));
     }
     let upgrade = headers::prepare_request(&mut head, &connection, &target);
-    let asked = head.uri.clone();
+    let original_uri = head.uri.clone();
     let mut filters = Filters { route, connection: &connection, target: &target, mirrors: Vec::new() };
-    if let Some(answer) = filters.apply(&rule.filters, &mut head)? {
-        return Ok(answer);
+    if let Some(reply) = filters.apply(&rule.filters, &mut head)? {
+        return Ok(reply);
     }
-    let backend = exchange.chosen(&rule, rule.choose()?);
-    if let Some(answer) = filters.apply(&backend.filters, &mut head)? {
-        return Ok(answer);
+    let backend = exchange.set_backend(&rule, rule.pick_backend()?);
+    if let Some(reply) = filters.apply(&backend.filters, &mut head)? {
+        return Ok(reply);
     }
     let (upstream, mirrors) = (backend.upstream()?, filters.mirrors);
     // A long exchange must not keep a whole table that has been replaced.
     drop(router);
 
-    exchange.load =
-        upstream.begin_load(&connection.shared.reporter, asked.path(), headers::user_agent(&head.headers));
-    let mut body = exchange.upload(IncomingBody::new(body, head.version), rule.body_bytes_max);
+    exchange.load = upstream.begin_load(
+        &connection.shared.reporter,
+        original_uri.path(),
+        headers::user_agent(&head.headers),
+    );
+    let mut body = exchange.start_upload(IncomingBody::new(body, head.version), rule.body_bytes_max);
     for mirror in mirrors {
-        let copy = request(head.clone(), body.mirror(), &mirror)?;
+        let copy = upstream_request(head.clone(), body.mirror(), &mirror)?;
         forward::mirror(&connection, mirror, copy);
     }
     let session = rule.affinity.as_ref().and_then(|cookie| headers::session(&head.headers, cookie));
-    let forward = Forward {
+    let forward = Forwarder {
         connection: &connection,
         upstream,
         timeouts: rule.timeouts,
         session,
-        upload: exchange.uploading(),
-        wakes: exchange.load.is_some(),
+        upload: exchange.upload_progress(),
+        activates: exchange.load.is_some(),
     };
-    let Answer { mut response, lease } =
-        forward.send(request(head, body, upstream)?, exchange.deadline).await?;
+    let UpstreamResponse { mut response, lease } =
+        forward.send(upstream_request(head, body, upstream)?, exchange.deadline).await?;
     if let Some(cookie) = rule.affinity.as_ref().filter(|_| session != Some(lease.endpoint.id)) {
         headers::set_session(response.headers_mut(), cookie, lease.endpoint.id);
     }
-    exchange.answered(lease);
+    exchange.set_lease(lease);
     let version = response.version();
     headers::prepare_response(&mut response);
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -114,20 +117,21 @@ async fn serve(
 
 /// The listener of a request. On a connection whose handshake was another's, the request would escape that listener's
 /// check of clients; it gets 421, and clients ask again on a connection of its own (RFC 9110, 15.5.20).
-fn listener<'a>(
+fn find_listener<'a>(
     router: &'a Router,
     connection: &Connection,
     host: &str,
 ) -> Result<Option<&'a Listener>, Refusal> {
     let listener = router.listener(host).filter(|listener| !listener.is_stream);
     let (Some(listener), Some(session)) = (listener, &connection.tls) else { return Ok(listener) };
-    let is_own =
-        router.listener(&session.server_name).is_some_and(|of_session| std::ptr::eq(of_session, listener));
+    let matches_sni = router
+        .listener(&session.server_name)
+        .is_some_and(|sni_listener| std::ptr::eq(sni_listener, listener));
     let verifying = listener
         .tls
         .as_ref()
         .filter(|tls| !tls.client_authorities.is_empty() && !tls.allows_unverified_clients);
-    if is_own && verifying.is_none_or(|tls| tls.client_authorities == session.client_authorities) {
+    if matches_sni && verifying.is_none_or(|tls| tls.client_authorities == session.client_authorities) {
         Ok(Some(listener))
     } else {
         Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, "this connection was made for another host"))
@@ -156,7 +160,7 @@ impl Filters<'_> {
             match filter.on_request(head, &route.matcher, &origin)? {
                 Verdict::Continue => {}
                 Verdict::Mirror(upstream) => mirrors.push(Arc::clone(upstream)),
-                Verdict::Answer(answer) => return Ok(Some(answer.map(Content::Own))),
+                Verdict::Respond(reply) => return Ok(Some(reply.map(Content::Local))),
             }
         }
         Ok(None)
@@ -164,7 +168,11 @@ impl Filters<'_> {
 }
 
 /// A request in the form of its upstream's protocol.
-fn request(mut head: Parts, body: RequestBody, upstream: &Upstream) -> Result<Request<RequestBody>, Refusal> {
+fn upstream_request(
+    mut head: Parts,
+    body: RequestBody,
+    upstream: &Upstream,
+) -> Result<Request<RequestBody>, Refusal> {
     if upstream.port.is_http2 {
         let host = head.headers.remove(HOST);
         let host = host.as_ref().map_or(upstream.port.name.as_bytes(), |host| host.as_bytes());

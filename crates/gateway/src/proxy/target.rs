@@ -9,7 +9,7 @@ use http::uri::Authority;
 use http::{HeaderValue, Method, StatusCode, Uri, Version};
 
 use crate::refusal::Refusal;
-use crate::routing::hides_parent;
+use crate::routing::is_path_traversal;
 
 /// Bytes of the longest name in DNS, with its final dot. A lookup takes time by the square of it.
 const HOST_BYTES_MAX: usize = 254;
@@ -26,13 +26,13 @@ pub(super) struct Target {
 
 impl Target {
     /// Checks a request's target, and leaves it in origin form with a normal path and one `Host`.
-    pub(super) fn take(head: &mut Parts) -> Result<Self, Refusal> {
+    pub(super) fn from_request(head: &mut Parts) -> Result<Self, Refusal> {
         if head.method == Method::CONNECT {
             return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy"));
         }
         let authority = authority(head)?;
         let text = authority.to_str().unwrap_or(" ");
-        let (host, port) = split(text).ok_or(Refusal::bad_request("the host is not valid"))?;
+        let (host, port) = split_host_port(text).ok_or(Refusal::bad_request("the host is not valid"))?;
         let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
         let path = normalize(head.uri.path()).ok_or(Refusal::bad_request("the path is not valid"))?;
         if matches!(path, Cow::Owned(_)) || head.uri.authority().is_some() {
@@ -56,13 +56,15 @@ fn authority(head: &mut Parts) -> Result<HeaderValue, Refusal> {
     let mut hosts = head.headers.get_all(HOST).iter();
     match (hosts.next(), hosts.next(), head.uri.authority().map(Authority::as_str)) {
         (_, Some(_), _) => Err(Refusal::bad_request("there are several Host headers")),
-        (Some(host), _, Some(of_uri)) if !host.as_bytes().eq_ignore_ascii_case(of_uri.as_bytes()) => {
+        (Some(host), _, Some(uri_authority))
+            if !host.as_bytes().eq_ignore_ascii_case(uri_authority.as_bytes()) =>
+        {
             Err(Refusal::bad_request("the Host header contradicts the request's target"))
         }
         (Some(host), ..) => Ok(host.clone()),
-        (None, _, Some(of_uri)) if head.version != Version::HTTP_11 => {
+        (None, _, Some(uri_authority)) if head.version != Version::HTTP_11 => {
             let host: HeaderValue =
-                of_uri.parse().map_err(|_| Refusal::bad_request("the host is not valid"))?;
+                uri_authority.parse().map_err(|_| Refusal::bad_request("the host is not valid"))?;
             head.headers.insert(HOST, host.clone());
             Ok(host)
         }
@@ -72,7 +74,7 @@ fn authority(head: &mut Parts) -> Result<HeaderValue, Refusal> {
 }
 
 /// A name or an address, and a port. Users, paths and lists have no place in it.
-fn split(authority: &str) -> Option<(&str, Option<u16>)> {
+fn split_host_port(authority: &str) -> Option<(&str, Option<u16>)> {
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, port),
         _ => (authority, ""),
@@ -99,7 +101,7 @@ fn normalize(path: &str) -> Option<Cow<'_, str>> {
         match segment {
             "." => {}
             ".." => drop(segments.pop()),
-            _ if hides_parent(segment) => return None,
+            _ if is_path_traversal(segment) => return None,
             _ => segments.push(segment),
         }
     }
@@ -164,7 +166,7 @@ mod tests {
             ("a.test:+80", None),
             ("a.test:99999", None),
         ] {
-            assert_eq!(split(authority), parts, "{authority}");
+            assert_eq!(split_host_port(authority), parts, "{authority}");
         }
     }
 }

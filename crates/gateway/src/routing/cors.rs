@@ -47,13 +47,14 @@ impl Cors {
         if !self.allows(origin) {
             return Some(response);
         }
-        for (name, allowed, asked) in [
+        for (name, allowed, requested) in [
             (ACCESS_CONTROL_ALLOW_METHODS, &self.methods, ACCESS_CONTROL_REQUEST_METHOD),
             (ACCESS_CONTROL_ALLOW_HEADERS, &self.headers, ACCESS_CONTROL_REQUEST_HEADERS),
         ] {
             // To requests with credentials a `*` means nothing.
-            let value =
-                allowed.as_ref().and_then(|it| if it == "*" { request.headers.get(asked) } else { Some(it) });
+            let value = allowed
+                .as_ref()
+                .and_then(|it| if it == "*" { request.headers.get(requested) } else { Some(it) });
             response.headers_mut().extend(value.map(|value| (name, value.clone())));
         }
         response.headers_mut().insert(ACCESS_CONTROL_MAX_AGE, self.max_age_s.into());

@@ -53,7 +53,7 @@ pub(crate) enum Verdict<'a> {
     Continue,
     /// It continues, and a copy goes there.
     Mirror(&'a Arc<Upstream>),
-    Answer(Response<Bytes>),
+    Respond(Response<Bytes>),
 }
 
 impl Filter {
@@ -89,19 +89,19 @@ impl Filter {
         match self {
             Self::RequestHeaders(changes) => changes.apply(&mut request.headers),
             Self::Redirect(redirect) => {
-                return answer(&location(redirect, request, matcher, origin), redirect.status);
+                return redirect_to(&location(redirect, request, matcher, origin), redirect.status);
             }
-            Self::RedirectTo { url, status } => return answer(url, *status),
+            Self::RedirectTo { url, status } => return redirect_to(url, *status),
             Self::RequireTls if !origin.has_tls => {
                 let redirect = Redirect { scheme: Some("https".to_owned()), ..Redirect::default() };
-                return answer(&location(&redirect, request, matcher, origin), 308);
+                return redirect_to(&location(&redirect, request, matcher, origin), 308);
             }
             Self::Rewrite { host, path } => {
                 if let Some(host) = host {
                     request.headers.insert(HOST, host.clone());
                 }
                 if let Some(change) = path {
-                    request.uri = rewritten(&request.uri, matcher, change)?;
+                    request.uri = rewrite_uri(&request.uri, matcher, change)?;
                 }
             }
             Self::Mirror { upstream, numerator, denominator } => {
@@ -110,7 +110,7 @@ impl Filter {
                 }
             }
             Self::Cors(cors) => {
-                return Ok(cors.preflight(request).map_or(Verdict::Continue, Verdict::Answer));
+                return Ok(cors.preflight(request).map_or(Verdict::Continue, Verdict::Respond));
             }
             Self::ResponseHeaders(_) | Self::RequireTls => {}
         }
@@ -155,14 +155,14 @@ impl HeaderChanges {
 
 /// Cutting a path in the middle of a segment can make a `..` of a harmless `/static../secret`, which would lead out of
 /// what the rewrite has put before it.
-fn rewritten(uri: &Uri, matcher: &Matcher, change: &PathChange) -> Result<Uri, Refusal> {
+fn rewrite_uri(uri: &Uri, matcher: &Matcher, change: &PathChange) -> Result<Uri, Refusal> {
     let target = with_query(matcher.change_path(uri.path(), change), uri);
-    let uri = Uri::try_from(target).ok().filter(|uri| !uri.path().split('/').any(hides_parent));
+    let uri = Uri::try_from(target).ok().filter(|uri| !uri.path().split('/').any(is_path_traversal));
     uri.ok_or(Refusal::bad_request("the path cannot be rewritten"))
 }
 
 /// Whether a segment of a path is `..` for some servers: alone, or beside an encoded slash, a backslash or a `;`.
-pub(crate) fn hides_parent(segment: &str) -> bool {
+pub(crate) fn is_path_traversal(segment: &str) -> bool {
     segment.contains("..") && {
         let plain = segment.to_ascii_lowercase().replace("%2f", "/").replace("%5c", "/");
         plain.split(['/', '\\']).any(|part| part.split(';').next() == Some(".."))
@@ -193,10 +193,10 @@ fn location(redirect: &Redirect, request: &Parts, matcher: &Matcher, origin: &Or
     )
 }
 
-fn answer(location: &str, status: u16) -> Result<Verdict<'static>, Refusal> {
+fn redirect_to(location: &str, status: u16) -> Result<Verdict<'static>, Refusal> {
     let mut response = Response::new(Bytes::new());
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::FOUND);
     let location = location.parse().map_err(|_| Refusal::bad_request("the path cannot be redirected"))?;
     response.headers_mut().insert(LOCATION, location);
-    Ok(Verdict::Answer(response))
+    Ok(Verdict::Respond(response))
 }

@@ -23,7 +23,7 @@ impl Regexes {
         self.0.get(text).cloned()
     }
 
-    pub(super) fn forget_unused(&mut self) {
+    pub(super) fn prune(&mut self) {
         self.0.retain(|_, regex| Arc::strong_count(regex) > 1);
     }
 }

@@ -15,7 +15,7 @@ use coracle_plan::gateway::INGRESS_PORTS;
 use coracle_plan::gateway::table::{self, Protocol, Reference, ServerTls, ServicePort, Table};
 use http::request::Parts;
 
-pub(crate) use self::filter::{Filter, Origin, Verdict, hides_parent};
+pub(crate) use self::filter::{Filter, Origin, Verdict, is_path_traversal};
 use self::hosts::{HostMap, patterns};
 use self::matcher::Matcher;
 pub(crate) use self::matcher::Regexes;
@@ -89,7 +89,7 @@ pub(crate) fn compile(
             router.ingresses = (router.has_tls == has_tls).then(|| Arc::clone(&ingresses));
         }
     }
-    regexes.forget_unused();
+    regexes.prune();
     routers
 }
 
@@ -152,11 +152,15 @@ impl Router {
     ) -> Option<&'a Route> {
         let mut ingresses = self.ingresses.as_deref();
         patterns(host).find_map(|pattern| {
-            let of_listener = listener.and_then(|listener| listener.routes.get(pattern));
-            let of_ingresses = ingresses.and_then(|ingresses| ingresses.routes.get(pattern));
+            let listener_routes = listener.and_then(|listener| listener.routes.get(pattern));
+            let ingress_routes = ingresses.and_then(|ingresses| ingresses.routes.get(pattern));
             // A host that an Ingress names is its own: its other paths do not go to somebody's wildcard.
-            ingresses.take_if(|_| of_ingresses.is_some());
-            of_listener.into_iter().chain(of_ingresses).flatten().find(|route| route.matcher.matches(request))
+            ingresses.take_if(|_| ingress_routes.is_some());
+            listener_routes
+                .into_iter()
+                .chain(ingress_routes)
+                .flatten()
+                .find(|route| route.matcher.matches(request))
         })
     }
 

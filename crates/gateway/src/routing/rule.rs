@@ -59,12 +59,12 @@ impl Rule {
     }
 
     /// The index of a backend, by chance and weight.
-    pub(crate) fn choose(&self) -> Result<usize, Refusal> {
+    pub(crate) fn pick_backend(&self) -> Result<usize, Refusal> {
         let total: u64 = self.backends.iter().map(|backend| backend.weight).sum();
-        let mut lot = if self.backends.len() > 1 && total > 0 { rand::random_range(0..total) } else { 0 };
+        let mut roll = if self.backends.len() > 1 && total > 0 { rand::random_range(0..total) } else { 0 };
         let index = self.backends.iter().position(|backend| {
-            let is_hit = lot < backend.weight;
-            lot = lot.saturating_sub(backend.weight);
+            let is_hit = roll < backend.weight;
+            roll = roll.saturating_sub(backend.weight);
             is_hit
         });
         index.ok_or_else(|| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "the route has no backend"))

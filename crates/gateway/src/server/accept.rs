@@ -14,14 +14,14 @@ use super::tls::{Handshake, Terminator};
 use super::workers::Worker;
 use super::{http, proxy_protocol};
 use crate::io::{BoxIo, rewind, splice};
-use crate::proxy::{Connection, Port, Shared, TUNNEL_IDLE, connect_stream};
+use crate::proxy::{Connection, Port, Shared, TUNNEL_IDLE_TIMEOUT, connect_stream};
 use crate::routing::Rule;
 use crate::upstream::Pool;
 
 /// How long the PROXY protocol and TLS may take together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed accept, such as one for want of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Serves one port.
 pub(super) struct Acceptor {
@@ -53,8 +53,8 @@ impl Acceptor {
                     ));
                 }
                 Some(Err(error)) => {
-                    warn!(port = self.port.open_as, %error, "the gateway cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    warn!(port = self.port.bound_port, %error, "the gateway cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -103,9 +103,9 @@ impl Acceptor {
 
 /// Carries a stream to a backend of its rule. Where there is none, the connection is closed.
 async fn relay(client: BoxIo, connection: &Connection, rule: &Rule) {
-    let connect = async { connect_stream(connection, rule.backends[rule.choose()?].upstream()?).await };
+    let connect = async { connect_stream(connection, rule.backends[rule.pick_backend()?].upstream()?).await };
     match connect.await {
-        Ok((endpoint, _load)) => splice(client, endpoint, TUNNEL_IDLE).await,
-        Err(refusal) => debug!(route = rule.source.name, why = %refusal.why, "a stream leads nowhere"),
+        Ok((endpoint, _load)) => splice(client, endpoint, TUNNEL_IDLE_TIMEOUT).await,
+        Err(refusal) => debug!(route = rule.source.name, why = %refusal.message, "a stream leads nowhere"),
     }
 }

@@ -90,14 +90,14 @@ async fn serve_http1(
         .max_header_size(HEAD_BYTES_MAX as usize)
         .max_buf_size(BUFFER_BYTES as usize);
     let mut serving = builder.serve_connection(io, Proxy(Arc::clone(connection))).with_upgrades();
-    let (mut watch, mut tick, mut stopped) =
-        (Watch::new(connection), pin!(sleep(TICK)), pin!(stop.cancelled().fuse()));
+    let (mut watchdog, mut tick, mut stopped) =
+        (Watchdog::new(connection), pin!(sleep(TICK)), pin!(stop.cancelled().fuse()));
     let is_late = loop {
         tokio::select! {
             biased;
             _ = &mut serving => return None,
             () = &mut stopped => Pin::new(&mut serving).graceful_shutdown(),
-            () = &mut tick => match watch.look() {
+            () = &mut tick => match watchdog.check() {
                 State::Stalled => return None,
                 State::Idle(time) if connection.activity.has_partial_head() && time >= HEAD_TIMEOUT => break true,
                 State::Idle(_) if !connection.activity.has_partial_head() => break false,
@@ -107,7 +107,7 @@ async fn serve_http1(
     };
     let parts = serving.into_parts()?;
     let Observed { mut io, unread, .. } = parts.io.into_inner();
-    connection.activity.forget_head();
+    connection.activity.release_head();
     if is_late && !parts.read_buf.is_empty() {
         // The connection ends whether or not the client takes this.
         let _ = timeout(TICK, async { io.write_all(TIMED_OUT).await.and(io.shutdown().await) }).await;
@@ -123,15 +123,15 @@ async fn serve_http2(io: BoxIo, connection: Arc<Connection>, stop: &Cancellation
     builder.max_header_list_size(HEAD_BYTES_MAX).max_send_buf_size(BUFFER_BYTES as usize);
     builder.initial_stream_window_size(4 * BUFFER_BYTES).initial_connection_window_size(16 * BUFFER_BYTES);
     let mut serving = pin!(builder.serve_connection(TokioIo::new(io), Proxy(Arc::clone(&connection))));
-    let (mut watch, mut tick, mut stopped) =
-        (Watch::new(&connection), pin!(sleep(HEAD_TIMEOUT)), pin!(stop.cancelled().fuse()));
+    let (mut watchdog, mut tick, mut stopped) =
+        (Watchdog::new(&connection), pin!(sleep(HEAD_TIMEOUT)), pin!(stop.cancelled().fuse()));
     loop {
         tokio::select! {
             biased;
             _ = &mut serving => return,
             () = &mut stopped => serving.as_mut().graceful_shutdown(),
             () = &mut tick => {
-                match watch.look() {
+                match watchdog.check() {
                     State::Stalled => return,
                     // It has not answered the GOAWAY.
                     State::Idle(time) if time >= KEEP_ALIVE + HEAD_TIMEOUT => return,
@@ -145,9 +145,9 @@ async fn serve_http2(io: BoxIo, connection: Arc<Connection>, stop: &Cancellation
 }
 
 /// Tells from look to look how a connection does.
-struct Watch<'a> {
+struct Watchdog<'a> {
     connection: &'a Connection,
-    last_moved: Instant,
+    last_progress: Instant,
 }
 
 enum State {
@@ -158,20 +158,20 @@ enum State {
     Stalled,
 }
 
-impl<'a> Watch<'a> {
+impl<'a> Watchdog<'a> {
     fn new(connection: &'a Connection) -> Self {
-        Self { connection, last_moved: Instant::now() }
+        Self { connection, last_progress: Instant::now() }
     }
 
-    fn look(&mut self) -> State {
+    fn check(&mut self) -> State {
         let activity = &self.connection.activity;
-        if activity.take_has_moved() {
-            self.last_moved = Instant::now();
+        if activity.take_progress() {
+            self.last_progress = Instant::now();
             return State::Busy;
         }
-        match self.last_moved.elapsed() {
-            silent if activity.is_idle() => State::Idle(silent),
-            silent if silent > activity.silence_max() * 2 + HEAD_TIMEOUT => State::Stalled,
+        match self.last_progress.elapsed() {
+            elapsed if activity.is_idle() => State::Idle(elapsed),
+            elapsed if elapsed > activity.idle_timeout() * 2 + HEAD_TIMEOUT => State::Stalled,
             _ => State::Busy,
         }
     }

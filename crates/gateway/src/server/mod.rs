@@ -36,9 +36,9 @@ use crate::routing::{Bind, Router};
 const CONNECTIONS_MAX: u32 = 100_000;
 const BACKLOG: u32 = 4096;
 /// How long requests may take to end at shutdown; the whole program has four seconds.
-const DRAIN: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Ports that need a privilege, and those that stand for them where they cannot be opened.
-const STAND_INS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
+const FALLBACK_PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
 
 /// See the module.
 pub(crate) struct Server {
@@ -120,7 +120,7 @@ impl Server {
             .keys()
             .filter(|bind| bind.0.is_none() && !self.acceptors.contains_key(bind))
             .map(|(_, number)| (*number, None));
-        let open = self.open.values().rev().map(|(port, _)| (port.number, Some(port.open_as)));
+        let open = self.open.values().rev().map(|(port, _)| (port.number, Some(port.bound_port)));
         self.shared.open_ports.store(Arc::new(OpenPorts(open.chain(closed).collect())));
         problems
     }
@@ -133,7 +133,8 @@ impl Server {
     pub(crate) async fn drain(mut self) {
         self.open.clear();
         // Those that are left end with the threads.
-        let _ = tokio::time::timeout(DRAIN, self.connections.acquire_many(self.connections_max)).await;
+        let _ =
+            tokio::time::timeout(DRAIN_TIMEOUT, self.connections.acquire_many(self.connections_max)).await;
     }
 
     fn listen(
@@ -148,24 +149,24 @@ impl Server {
         // Another node of this machine serves a Gateway's address. The stand-in may be a listener's port there.
         let is_served = |error: &io::Error| address.is_some() && error.kind() == io::ErrorKind::AddrInUse;
         let (address, settings) = (address.unwrap_or(self.address), &self.shared.settings);
-        let bind = |port| workers.within(|| bind(SocketAddr::new(address, port)));
+        let bind = |port| workers.in_runtime(|| bind(SocketAddr::new(address, port)));
         let configured =
             [(80, settings.http_port), (443, settings.https_port)].into_iter().find(|it| it.0 == number);
-        let stand_in = STAND_INS.into_iter().find(|it| it.0 == number);
-        let listener = match (configured.and_then(|it| it.1), stand_in) {
+        let fallback = FALLBACK_PORTS.into_iter().find(|it| it.0 == number);
+        let listener = match (configured.and_then(|it| it.1), fallback) {
             // The node tells one port for all of its addresses, so the first choice holds for later ones.
             (Some(0), _) => {
                 let chosen = self.open.values().find(|(port, _)| port.number == number);
-                bind(chosen.map_or(0, |(port, _)| port.open_as))
+                bind(chosen.map_or(0, |(port, _)| port.bound_port))
             }
             (Some(port), _) => bind(port),
-            (None, Some((_, stand_in))) => bind(number).or_else(|error| {
+            (None, Some((_, fallback))) => bind(number).or_else(|error| {
                 if is_served(&error) {
                     return Err(error);
                 }
-                let listener = bind(stand_in)?;
+                let listener = bind(fallback)?;
                 let message = format!(
-                    "port {stand_in} of the gateway serves port {number}, which cannot be opened: {error}"
+                    "port {fallback} of the gateway serves port {number}, which cannot be opened: {error}"
                 );
                 problems.push(PortProblem { reason: "GatewayPortReplaced", message });
                 Ok(listener)
@@ -176,14 +177,14 @@ impl Server {
     }
 
     fn serve(&mut self, bind: Bind, router: Router, listener: TcpListener, workers: Arc<Workers>) {
-        let open_as = listener.local_addr().map_or(bind.1, |address| address.port());
-        let port = Arc::new(Port { number: bind.1, open_as, router: ArcSwap::from_pointee(router) });
+        let bound_port = listener.local_addr().map_or(bind.1, |address| address.port());
+        let port = Arc::new(Port { number: bind.1, bound_port, router: ArcSwap::from_pointee(router) });
         let stop = CancellationToken::new();
         self.open.insert(bind, (Arc::clone(&port), stop.clone().drop_guard()));
         let (shared, tls, connections) =
             (Arc::clone(&self.shared), Arc::clone(&self.tls), Arc::clone(&self.connections));
         let acceptor = Acceptor { shared, port, tls, connections, workers: workers.handles(), stop };
-        self.acceptors.insert(bind, workers.within(|| tokio::spawn(Arc::new(acceptor).run(listener))));
+        self.acceptors.insert(bind, workers.in_runtime(|| tokio::spawn(Arc::new(acceptor).run(listener))));
     }
 }
 

@@ -32,16 +32,16 @@ fn parse(bytes: &[u8]) -> io::Result<Option<(Option<IpAddr>, usize)>> {
     }
     Ok(Some(match HeaderResult::parse(bytes) {
         HeaderResult::V1(Ok(header)) => match header.addresses {
-            v1::Addresses::Tcp4(ends) => (Some(ends.source_address.into()), header.header.len()),
-            v1::Addresses::Tcp6(ends) => (Some(ends.source_address.into()), header.header.len()),
+            v1::Addresses::Tcp4(addresses) => (Some(addresses.source_address.into()), header.header.len()),
+            v1::Addresses::Tcp6(addresses) => (Some(addresses.source_address.into()), header.header.len()),
             v1::Addresses::Unknown => (None, header.header.len()),
         },
         HeaderResult::V2(Ok(header)) => match (header.command, header.addresses) {
-            (v2::Command::Proxy, v2::Addresses::IPv4(ends)) => {
-                (Some(ends.source_address.into()), header.len())
+            (v2::Command::Proxy, v2::Addresses::IPv4(addresses)) => {
+                (Some(addresses.source_address.into()), header.len())
             }
-            (v2::Command::Proxy, v2::Addresses::IPv6(ends)) => {
-                (Some(ends.source_address.into()), header.len())
+            (v2::Command::Proxy, v2::Addresses::IPv6(addresses)) => {
+                (Some(addresses.source_address.into()), header.len())
             }
             _ => (None, header.len()),
         },

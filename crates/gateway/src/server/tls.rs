@@ -48,7 +48,9 @@ impl Terminator {
     pub(super) async fn accept(&self, mut io: BoxIo, connection: &mut Connection) -> io::Result<Handshake> {
         let (hello, raw) = read_hello(&mut io).await?;
         let server_name = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
-        if let Some(config) = connection.shared.challenges.tls_answer(&hello.client_hello(), &server_name) {
+        if let Some(config) =
+            connection.shared.challenges.tls_alpn01_config(&hello.client_hello(), &server_name)
+        {
             StartHandshake::from_parts(hello, io).into_stream(Arc::new(config)).await?.shutdown().await?;
             return Ok(Handshake::Challenge);
         }
@@ -66,7 +68,7 @@ impl Terminator {
         }
         let certificates = &connection.shared.certificates;
         let key = self
-            .key(&router, tls, &server_name, certificates)
+            .select_certificate(&router, tls, &server_name, certificates)
             .ok_or_else(|| io::Error::other("no certificate"))?;
         let mut config = self.config(key, tls, certificates).map_err(io::Error::other)?;
         if stream.is_none() {
@@ -85,17 +87,18 @@ impl Terminator {
 
     /// One of the listener that is valid for the name, or that of an Ingress, or the listener's first. Ingresses are
     /// served without any, as by ingress-nginx, so that `curl -k` works before a certificate is issued.
-    fn key(
+    fn select_certificate(
         &self,
         router: &Router,
         tls: Option<&ServerTls>,
         name: &str,
-        all: &Certificates,
+        certificates: &Certificates,
     ) -> Option<Arc<CertifiedKey>> {
-        let mut own = tls.iter().flat_map(|tls| &tls.certificates).filter_map(|reference| all.key(reference));
+        let mut own =
+            tls.iter().flat_map(|tls| &tls.certificates).filter_map(|reference| certificates.key(reference));
         let valid = own.clone().find(|key| is_valid_for(key, name));
         let found = valid
-            .or_else(|| router.ingress_certificates(name).find_map(|it| all.key(it)))
+            .or_else(|| router.ingress_certificates(name).find_map(|it| certificates.key(it)))
             .or_else(|| own.next());
         found.or_else(|| router.has_ingresses().then(|| self.self_signed.get_or_init(self_signed).clone())?)
     }
@@ -114,7 +117,7 @@ impl Terminator {
                 let roots = Arc::new(certificates.authorities(&tls.client_authorities));
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
                 builder.with_client_cert_verifier(if tls.allows_unverified_clients {
-                    Arc::new(Lenient(verifier))
+                    Arc::new(AcceptAnyClientCert(verifier))
                 } else {
                     verifier
                 })
@@ -171,9 +174,9 @@ fn self_signed() -> Option<Arc<CertifiedKey>> {
 
 /// Asks clients for a certificate, and serves them whatever they show.
 #[derive(Debug)]
-struct Lenient(Arc<dyn ClientCertVerifier>);
+struct AcceptAnyClientCert(Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for Lenient {
+impl ClientCertVerifier for AcceptAnyClientCert {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

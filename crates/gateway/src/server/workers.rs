@@ -53,9 +53,9 @@ impl Workers {
     }
 
     /// Runs `work` so that its sockets and tasks are the first thread's.
-    pub(super) fn within<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(super) fn in_runtime<T>(&self, f: impl FnOnce() -> T) -> T {
         let _entered = self.first.runtime.enter();
-        work()
+        f()
     }
 
     pub(super) fn handles(&self) -> Vec<Worker> {

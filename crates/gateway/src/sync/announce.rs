@@ -11,12 +11,12 @@ use tokio::sync::watch;
 use crate::Clients;
 
 /// Pause after a patch has failed.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Keeps the annotation as `ports` says, where `None` removes it, until the informer ends.
 pub(super) async fn run(node_name: &str, clients: &Clients, mut ports: watch::Receiver<Option<OpenPorts>>) {
     let name = node_name.to_owned();
-    let nodes = clients.informers.get::<Node>().only(move |node| object::name(&node.metadata) == name);
+    let nodes = clients.informers.get::<Node>().filtered(move |node| object::name(&node.metadata) == name);
     let mut changes = nodes.subscribe();
     loop {
         let desired = ports.borrow_and_update().as_ref().map(OpenPorts::to_string);
@@ -25,7 +25,7 @@ pub(super) async fn run(node_name: &str, clients: &Clients, mut ports: watch::Re
             && let Err(error) = patch(&clients.node, node_name, desired).await
         {
             tracing::debug!(%error, "the Node was not annotated");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
         tokio::select! {

@@ -37,13 +37,13 @@ use crate::settings::Config;
 use crate::telemetry::Telemetry;
 
 /// After a table is built, the next waits this many times as long as that took, and a second at most.
-const PAUSE_FACTOR: u32 = 4;
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const REBUILD_DELAY_FACTOR: u32 = 4;
+const REBUILD_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Pauses after a port could not be opened, doubling. One that has just been closed is free in a moment.
 const PORT_RETRY_MIN: Duration = Duration::from_millis(50);
 const PORT_RETRY_MAX: Duration = Duration::from_secs(10);
 /// How long ports wait for certificates at the start.
-const SECRETS_PATIENCE: Duration = Duration::from_secs(2);
+const SECRETS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reported as the source of events.
 const COMPONENT: &str = "gateway";
 
@@ -71,7 +71,7 @@ pub(crate) async fn run(
     });
     let mut server = Server::new(Arc::clone(&shared), config.node_ip);
     let follow = async {
-        first_route(&clients).await?;
+        wait_for_first_route(&clients).await?;
         Sync::new(&config, &clients, shared, ports).await.run(&mut server).await
     };
     tokio::select! {
@@ -83,11 +83,11 @@ pub(crate) async fn run(
 }
 
 /// Waits until there is anything to serve; nothing else is watched before.
-async fn first_route(clients: &Clients) -> Option<()> {
+async fn wait_for_first_route(clients: &Clients) -> Option<()> {
     let mut ingresses = clients.informers.get::<Ingress>().subscribe();
     tokio::select! {
         ingress = ingresses.next() => ingress.map(drop),
-        () = gateway_api::used(&clients.client, &clients.informers) => Some(()),
+        () = gateway_api::wait_until_used(&clients.client, &clients.informers) => Some(()),
     }
 }
 
@@ -147,10 +147,10 @@ impl Sync {
     /// Returns when an informer has ended.
     async fn run(mut self, server: &mut Server) -> Option<()> {
         let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
-        let mut namespace = self.informers.get::<Namespace>().only(copies::is_readable).subscribe();
+        let mut namespace = self.informers.get::<Namespace>().filtered(copies::is_readable).subscribe();
         self.load_secrets().await;
         let (mut is_stale, mut next_build) = (true, Instant::now());
-        let (mut next_open, mut open_pause) = (Instant::now(), PORT_RETRY_MIN);
+        let (mut next_open, mut open_backoff) = (Instant::now(), PORT_RETRY_MIN);
         loop {
             tokio::select! {
                 change = ingresses.next() => is_stale |= changes_routes(&change?),
@@ -160,19 +160,19 @@ impl Sync {
                 change = namespace.next(), if self.secrets.is_none() => {
                     self.secrets = Some(change.map(|_| self.informers.get_in(NAMESPACE).subscribe())?);
                 }
-                change = next_of(&mut self.secrets) => is_stale |= self.take_secret(change?),
+                change = next_change(&mut self.secrets) => is_stale |= self.apply_secret(change?),
                 () = sleep_until(next_build), if is_stale => {
                     // The table is made of the stores, which have all these.
                     while ingresses.try_next().is_some() {}
-                    let began = Instant::now();
+                    let started_at = Instant::now();
                     self.build(server);
-                    (is_stale, next_build) = (false, Instant::now() + (began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
-                    (next_open, open_pause) = (Instant::now() + PORT_RETRY_MIN, PORT_RETRY_MIN);
+                    (is_stale, next_build) = (false, Instant::now() + (started_at.elapsed() * REBUILD_DELAY_FACTOR).min(REBUILD_DELAY_MAX));
+                    (next_open, open_backoff) = (Instant::now() + PORT_RETRY_MIN, PORT_RETRY_MIN);
                 }
                 () = sleep_until(next_open), if server.has_closed_ports() => {
                     self.open_ports(server);
-                    open_pause = (open_pause * 2).min(PORT_RETRY_MAX);
-                    next_open = Instant::now() + open_pause;
+                    open_backoff = (open_backoff * 2).min(PORT_RETRY_MAX);
+                    next_open = Instant::now() + open_backoff;
                 }
             }
         }
@@ -180,7 +180,7 @@ impl Sync {
 
     /// Before ports open: after a restart the first clients would get a self-signed certificate otherwise.
     async fn load_secrets(&mut self) {
-        let namespaces = self.informers.get::<Namespace>().only(copies::is_readable);
+        let namespaces = self.informers.get::<Namespace>().filtered(copies::is_readable);
         let load = async {
             namespaces.synced().await;
             let secrets =
@@ -188,15 +188,15 @@ impl Sync {
             secrets.synced().await;
             Some(secrets.subscribe())
         };
-        let Ok(Some(mut secrets)) = tokio::time::timeout(SECRETS_PATIENCE, load).await else { return };
+        let Ok(Some(mut secrets)) = tokio::time::timeout(SECRETS_TIMEOUT, load).await else { return };
         while let Some(change) = secrets.try_next() {
-            self.take_secret(change);
+            self.apply_secret(change);
         }
         self.secrets = Some(secrets);
     }
 
     /// Says whether the change can bear on the table: listeners need their certificates, and challenges their ports.
-    fn take_secret(&self, change: Change<Secret>) -> bool {
+    fn apply_secret(&self, change: Change<Secret>) -> bool {
         let Shared { certificates, challenges, .. } = &*self.shared;
         let had_challenges = !challenges.is_empty();
         match change {
@@ -238,14 +238,14 @@ impl Sync {
         }
         server.set_routers(routers);
         self.services.prune();
-        let of_listeners = table.listeners.iter().flat_map(|listener| match &listener.protocol {
+        let listener_routes = table.listeners.iter().flat_map(|listener| match &listener.protocol {
             Protocol::Http(routes) | Protocol::Https(_, routes) => &routes[..],
             Protocol::Tls(..) => &[],
         });
         self.shared
             .telemetry
             .metrics
-            .retain(&mut of_listeners.chain(&table.ingress_routes).map(|route| &route.rule.source));
+            .retain(&mut listener_routes.chain(&table.ingress_routes).map(|route| &route.rule.source));
         self.open_ports(server);
     }
 
@@ -278,7 +278,7 @@ fn changes_routes(change: &Change<Ingress>) -> bool {
     }
 }
 
-async fn next_of<K: Object>(subscription: &mut Option<Subscription<K>>) -> Option<Change<K>> {
+async fn next_change<K: Object>(subscription: &mut Option<Subscription<K>>) -> Option<Change<K>> {
     match subscription {
         Some(subscription) => subscription.next().await,
         None => std::future::pending().await,

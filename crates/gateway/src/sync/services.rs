@@ -67,7 +67,7 @@ impl Services {
         tokio::select! {
             change = self.services.next() => {
                 let change = change?;
-                self.upstreams.of_service(&ObjectKey::of(&**change.object())).for_each(refresh);
+                self.upstreams.for_service(&ObjectKey::of(&**change.object())).for_each(refresh);
                 return Some(!matches!(change, Change::Updated { old, new } if old.spec == new.spec));
             }
             change = self.slices.next() => {
@@ -76,14 +76,14 @@ impl Services {
                 let services = slices.filter_map(|slice| service_of_slice(slice));
                 let mut services: Vec<_> = services.map(|(namespace, name)| ObjectKey::new(namespace, name)).collect();
                 services.dedup();
-                services.iter().flat_map(|service| self.upstreams.of_service(service)).for_each(refresh);
+                services.iter().flat_map(|service| self.upstreams.for_service(service)).for_each(refresh);
             }
             change = self.policies.next() => {
-                let (change, mut comes_or_goes) = (change?, false);
+                let (change, mut added_or_deleted) = (change?, false);
                 for change in [change].into_iter().chain(std::iter::from_fn(|| self.policies.try_next())) {
-                    comes_or_goes |= !matches!(change, Change::Updated { .. });
+                    added_or_deleted |= !matches!(change, Change::Updated { .. });
                 }
-                self.upstreams.all().filter(|_| comes_or_goes).for_each(refresh);
+                self.upstreams.all().filter(|_| added_or_deleted).for_each(refresh);
             }
         }
         Some(false)
@@ -104,7 +104,7 @@ impl Stores {
         } else {
             !self.policies.is_empty()
         };
-        let mut endpoints = Endpoints::of(&routed, port.port, &self.node_name, is_isolated);
+        let mut endpoints = Endpoints::from_service(&routed, port.port, &self.node_name, is_isolated);
         endpoints.activation = Activation::of(&service);
         endpoints
     }

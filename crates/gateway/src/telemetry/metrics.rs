@@ -50,7 +50,7 @@ impl Metrics {
         Self { node_labels, routes, unrouted }
     }
 
-    pub(crate) fn of(&self, source: &Source, service: &str) -> Arc<RouteMetrics> {
+    pub(crate) fn for_route(&self, source: &Source, service: &str) -> Arc<RouteMetrics> {
         Arc::clone(self.routes.lock().entry(labels(source, service)).or_default())
     }
 
@@ -59,9 +59,8 @@ impl Metrics {
         let mut routes = self.routes.lock();
         let mut before = std::mem::take(&mut *routes);
         for start in sources.map(source_labels).chain([source_labels(&Source::default())]) {
-            let of_source =
-                before.range(start.clone()..).take_while(|(labels, _)| labels.starts_with(&start));
-            let keys: Vec<String> = of_source.map(|(labels, _)| labels.clone()).collect();
+            let matching = before.range(start.clone()..).take_while(|(labels, _)| labels.starts_with(&start));
+            let keys: Vec<String> = matching.map(|(labels, _)| labels.clone()).collect();
             routes.extend(keys.iter().filter_map(|labels| before.remove_entry(labels)));
         }
     }
@@ -117,10 +116,10 @@ fn render(all: &[(String, Series)], into: &mut String) -> fmt::Result {
     let name = format!("{PREFIX}_request_duration_seconds");
     writeln!(into, "# HELP {name} From a request's head to the end of its answer.\n# TYPE {name} histogram")?;
     for (labels, series) in all {
-        let mut below = 0;
+        let mut cumulative = 0;
         for (bound, count) in BUCKETS_S.iter().zip(series.buckets) {
-            below += count;
-            writeln!(into, r#"{name}_bucket{{{labels},le="{bound}"}} {below}"#)?;
+            cumulative += count;
+            writeln!(into, r#"{name}_bucket{{{labels},le="{bound}"}} {cumulative}"#)?;
         }
         writeln!(into, r#"{name}_bucket{{{labels},le="+Inf"}} {}"#, series.count)?;
         writeln!(

@@ -69,7 +69,7 @@ impl Exporter {
     }
 
     /// Begins a span if the request's trace is sampled, or its own trace is, and names it as the backend's parent.
-    pub(crate) fn begin(&self, headers: &mut HeaderMap) -> Option<SpanContext> {
+    pub(crate) fn start_span(&self, headers: &mut HeaderMap) -> Option<SpanContext> {
         let (trace_id, parent_id) = match text(headers.get(TRACEPARENT)).and_then(parse) {
             Some((trace_id, parent_id, is_sampled)) => is_sampled.then_some((trace_id, Some(parent_id)))?,
             None if rand::random_range(0..1_000_000) < self.traces_per_million => {

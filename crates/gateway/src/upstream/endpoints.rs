@@ -12,12 +12,12 @@ use coracle_plan::scale_to_zero::Activation;
 use coracle_plan::services::{self, Protocol};
 use parking_lot::Mutex;
 
-use super::Preference;
+use super::AffinityKey;
 
 /// How long an endpoint is avoided after a first failure: a program that has just started listens soon. It doubles
 /// with each further one, and is never less than four times what the failure took.
-const AVOID_MIN: Duration = Duration::from_millis(5);
-const AVOID_MAX: Duration = Duration::from_secs(30);
+const EJECTION_MIN: Duration = Duration::from_millis(5);
+const EJECTION_MAX: Duration = Duration::from_secs(30);
 
 /// Where the requests for one port may go.
 #[derive(Debug, Default)]
@@ -44,17 +44,22 @@ pub(crate) struct Endpoint {
     /// Spares the lock while all is well.
     has_failed: AtomicBool,
     /// Until when it is avoided, and for how long that was.
-    avoided: Mutex<Option<(Instant, Duration)>>,
+    ejection: Mutex<Option<(Instant, Duration)>>,
 }
 
 impl Endpoints {
     /// Those of the TCP port `number` of a Service, as the node `node_name` sees them.
-    pub(crate) fn of(service: &services::Service, number: u16, node_name: &str, is_isolated: bool) -> Self {
+    pub(crate) fn from_service(
+        service: &services::Service,
+        number: u16,
+        node_name: &str,
+        is_isolated: bool,
+    ) -> Self {
         let port = service.ports.iter().find(|port| port.port == number && port.protocol == Protocol::Tcp);
         let all = port.iter().flat_map(|port| &port.endpoints);
-        let near = all.filter(|endpoint| !service.internal_local || endpoint.node == node_name);
-        let has_ready = near.clone().any(|endpoint| endpoint.ready);
-        let usable = near.filter(|it| if has_ready { it.ready } else { it.serving && it.terminating });
+        let eligible = all.filter(|endpoint| !service.internal_local || endpoint.node == node_name);
+        let has_ready = eligible.clone().any(|endpoint| endpoint.ready);
+        let usable = eligible.filter(|it| if has_ready { it.ready } else { it.serving && it.terminating });
         let usable = match &*service.external_name {
             "" => usable
                 .map(|endpoint| Endpoint::new(endpoint.address.to_string(), endpoint.port, &endpoint.node))
@@ -64,10 +69,10 @@ impl Endpoints {
         Self { usable, has_client_affinity: service.affinity_timeout_s > 0, is_isolated, activation: None }
     }
 
-    pub(super) fn inherit(&mut self, former: &Self) {
-        let former: HashMap<u64, &Arc<Endpoint>> = former.usable.iter().map(|it| (it.id, it)).collect();
+    pub(super) fn inherit_health(&mut self, previous: &Self) {
+        let previous: HashMap<u64, &Arc<Endpoint>> = previous.usable.iter().map(|it| (it.id, it)).collect();
         for endpoint in &mut self.usable {
-            if let Some(known) = former.get(&endpoint.id) {
+            if let Some(known) = previous.get(&endpoint.id) {
                 *endpoint = Arc::clone(known);
             }
         }
@@ -75,39 +80,39 @@ impl Endpoints {
 
     pub(super) fn pick(
         &self,
-        preference: Preference,
-        turn: impl FnOnce() -> usize,
+        affinity: AffinityKey,
+        cursor: impl FnOnce() -> usize,
     ) -> Option<&Arc<Endpoint>> {
-        let mut healthy = self.usable.iter().filter(|endpoint| endpoint.avoided_for().is_none());
-        if let Some(own) = preference.session.and_then(|id| healthy.clone().find(|it| it.id == id)) {
+        let mut healthy = self.usable.iter().filter(|endpoint| endpoint.ejected_for().is_none());
+        if let Some(own) = affinity.session.and_then(|id| healthy.clone().find(|it| it.id == id)) {
             return Some(own);
         }
         if self.has_client_affinity {
             // Rendezvous hashing: all nodes agree without any state, and few clients move when endpoints change.
             let weight = |endpoint: &&Arc<Endpoint>| {
                 let mut hasher = DefaultHasher::new();
-                (endpoint.id, preference.client).hash(&mut hasher);
+                (endpoint.id, affinity.client).hash(&mut hasher);
                 hasher.finish()
             };
             return healthy.max_by_key(weight).or(self.usable.first());
         }
-        let turn = turn();
-        let next = self.usable.get(turn.checked_rem(self.usable.len())?)?;
-        if next.avoided_for().is_none() {
+        let cursor = cursor();
+        let next = self.usable.get(cursor.checked_rem(self.usable.len())?)?;
+        if next.ejected_for().is_none() {
             return Some(next);
         }
-        turn.checked_rem(healthy.clone().count()).and_then(|index| healthy.nth(index)).or(Some(next))
+        cursor.checked_rem(healthy.clone().count()).and_then(|index| healthy.nth(index)).or(Some(next))
     }
 
     /// The best for a request that has met `failures`: none that has refused it, and if possible one of another node,
     /// since a node's endpoints die together.
-    pub(super) fn pick_after(&self, failures: &Failures, turn: usize) -> Option<&Arc<Endpoint>> {
-        let (before, after) = self.usable.split_at(turn.checked_rem(self.usable.len())?);
-        let left = after.iter().chain(before).filter(|it| !failures.has_refused(it));
-        left.min_by_key(|endpoint| {
+    pub(super) fn pick_for_retry(&self, failures: &Failures, cursor: usize) -> Option<&Arc<Endpoint>> {
+        let (before, after) = self.usable.split_at(cursor.checked_rem(self.usable.len())?);
+        let candidates = after.iter().chain(before).filter(|it| !failures.has_refused(it));
+        candidates.min_by_key(|endpoint| {
             let failed = || failures.refused.iter().chain(&failures.broken);
-            let is_near = !endpoint.node.is_empty() && failed().any(|it| it.node == endpoint.node);
-            (endpoint.avoided_for().is_some(), is_near, failed().any(|it| it.id == endpoint.id))
+            let on_failed_node = !endpoint.node.is_empty() && failed().any(|it| it.node == endpoint.node);
+            (endpoint.ejected_for().is_some(), on_failed_node, failed().any(|it| it.id == endpoint.id))
         })
     }
 }
@@ -137,35 +142,35 @@ impl Endpoint {
             node: node.to_owned(),
             id,
             has_failed: AtomicBool::new(false),
-            avoided: Mutex::new(None),
+            ejection: Mutex::new(None),
         })
     }
 
     /// How much longer it is avoided, if it is.
-    pub(crate) fn avoided_for(&self) -> Option<Duration> {
+    pub(crate) fn ejected_for(&self) -> Option<Duration> {
         if !self.has_failed.load(Ordering::Relaxed) {
             return None;
         }
-        self.avoided.lock().and_then(|(until, _)| until.checked_duration_since(Instant::now()))
+        self.ejection.lock().and_then(|(until, _)| until.checked_duration_since(Instant::now()))
     }
 
     /// A connection was not made, which took so long to find out.
-    pub(crate) fn failed(&self, took: Duration) {
-        let (now, mut avoided) = (Instant::now(), self.avoided.lock());
-        let pause = match *avoided {
+    pub(crate) fn record_failure(&self, elapsed: Duration) {
+        let (now, mut ejection) = (Instant::now(), self.ejection.lock());
+        let backoff = match *ejection {
             // Requests that fail together count once.
             Some((until, _)) if until > now => return,
-            Some((_, pause)) => pause * 2,
-            None => AVOID_MIN,
+            Some((_, backoff)) => backoff * 2,
+            None => EJECTION_MIN,
         };
-        let pause = pause.max(took * 4).min(AVOID_MAX);
-        *avoided = Some((now + pause, pause));
+        let backoff = backoff.max(elapsed * 4).min(EJECTION_MAX);
+        *ejection = Some((now + backoff, backoff));
         self.has_failed.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn connected(&self) {
+    pub(crate) fn record_success(&self) {
         if self.has_failed.swap(false, Ordering::Relaxed) {
-            *self.avoided.lock() = None;
+            *self.ejection.lock() = None;
         }
     }
 }
@@ -199,27 +204,31 @@ mod tests {
     }
 
     fn picked(endpoints: &Endpoints, session: Option<u64>) -> Vec<&str> {
-        let preference = Preference { client: [192, 0, 2, 1].into(), session };
-        let hosts = (0..6).filter_map(|turn| endpoints.pick(preference, || turn)).map(|it| it.host.as_str());
+        let affinity = AffinityKey { client: [192, 0, 2, 1].into(), session };
+        let hosts =
+            (0..6).filter_map(|cursor| endpoints.pick(affinity, || cursor)).map(|it| it.host.as_str());
         hosts.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     #[test]
     fn readiness_and_traffic_policy_are_those_of_kube_proxy() {
         let mixed = service(&[(1, "here", false), (2, "there", true), (3, "there", true)]);
-        assert_eq!(picked(&Endpoints::of(&mixed, 80, "here", false), None), ["10.0.0.2", "10.0.0.3"]);
-        assert_eq!(picked(&Endpoints::of(&mixed, 81, "here", false), None), [""; 0]);
+        assert_eq!(
+            picked(&Endpoints::from_service(&mixed, 80, "here", false), None),
+            ["10.0.0.2", "10.0.0.3"]
+        );
+        assert_eq!(picked(&Endpoints::from_service(&mixed, 81, "here", false), None), [""; 0]);
         let local = services::Service { internal_local: true, ..mixed.clone() };
-        assert_eq!(picked(&Endpoints::of(&local, 80, "here", false), None), ["10.0.0.1"]);
+        assert_eq!(picked(&Endpoints::from_service(&local, 80, "here", false), None), ["10.0.0.1"]);
         let sticky = services::Service { affinity_timeout_s: 60, ..mixed };
-        assert_eq!(picked(&Endpoints::of(&sticky, 80, "here", false), None).len(), 1);
+        assert_eq!(picked(&Endpoints::from_service(&sticky, 80, "here", false), None).len(), 1);
     }
 
     #[test]
     fn a_request_that_failed_leaves_the_node() {
         let nodes = ["dead", "dead", "dead", "dead", "alive"];
         let all: Vec<_> = (1..).zip(nodes).map(|(byte, node)| (byte, node, true)).collect();
-        let endpoints = Endpoints::of(&service(&all), 80, "", false);
+        let endpoints = Endpoints::from_service(&service(&all), 80, "", false);
         let at =
             |indexes: &[usize]| indexes.iter().map(|index| Arc::clone(&endpoints.usable[*index])).collect();
         let table: [(&[usize], &[usize], _); 5] = [
@@ -231,8 +240,8 @@ mod tests {
         ];
         for (refused, broken, expected) in table {
             let failures = Failures { refused: at(refused), broken: at(broken) };
-            for turn in 0..nodes.len() {
-                assert_eq!(endpoints.pick_after(&failures, turn).map(|it| &*it.host), expected);
+            for cursor in 0..nodes.len() {
+                assert_eq!(endpoints.pick_for_retry(&failures, cursor).map(|it| &*it.host), expected);
             }
         }
     }
@@ -240,16 +249,16 @@ mod tests {
     #[test]
     fn an_endpoint_that_failed_is_avoided_while_there_are_others() {
         let service = service(&[(1, "", true), (2, "", true)]);
-        let before = Endpoints::of(&service, 80, "", false);
+        let before = Endpoints::from_service(&service, 80, "", false);
         let session = Some(before.usable[0].id);
         assert_eq!(picked(&before, session), ["10.0.0.1"]);
-        before.usable[0].failed(AVOID_MAX);
-        let mut after = Endpoints::of(&service, 80, "", false);
-        after.inherit(&before);
+        before.usable[0].record_failure(EJECTION_MAX);
+        let mut after = Endpoints::from_service(&service, 80, "", false);
+        after.inherit_health(&before);
         assert_eq!(picked(&after, session), ["10.0.0.2"]);
-        after.usable[1].failed(AVOID_MAX);
+        after.usable[1].record_failure(EJECTION_MAX);
         assert_eq!(picked(&after, None), ["10.0.0.1", "10.0.0.2"]);
-        after.usable[0].connected();
+        after.usable[0].record_success();
         assert_eq!(picked(&after, None), ["10.0.0.1"]);
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Upstream {
     id: u64,
     endpoints: ArcSwap<Endpoints>,
     changed: Notify,
-    turn: AtomicUsize,
+    cursor: AtomicUsize,
     tls: tls::Connector,
     /// Of a Service that scales to zero, from its first request on.
     gauge: OnceLock<Gauge>,
@@ -53,7 +53,7 @@ pub(crate) struct Upstreams {
 
 /// Whom a client should reach, if it is there.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Preference {
+pub(crate) struct AffinityKey {
     pub(crate) client: IpAddr,
     /// [`Endpoint::id`] of its session.
     pub(crate) session: Option<u64>,
@@ -73,7 +73,7 @@ impl Upstreams {
             endpoints: ArcSwap::from_pointee(endpoints()),
             changed: Notify::new(),
             // So that the nodes do not all begin with the same endpoint.
-            turn: AtomicUsize::new(rand::random::<u16>().into()),
+            cursor: AtomicUsize::new(rand::random::<u16>().into()),
             tls: tls::Connector::default(),
             gauge: OnceLock::new(),
             waiting: Semaphore::new(WAITING_MAX),
@@ -82,7 +82,7 @@ impl Upstreams {
         upstream
     }
 
-    pub(crate) fn of_service(&self, service: &ObjectKey) -> impl Iterator<Item = Arc<Upstream>> {
+    pub(crate) fn for_service(&self, service: &ObjectKey) -> impl Iterator<Item = Arc<Upstream>> {
         self.by_service.get(service).into_iter().flatten().filter_map(Weak::upgrade)
     }
 
@@ -121,7 +121,7 @@ impl Upstream {
 
     /// What is known of the failures of endpoints that stay is kept.
     pub(crate) fn set_endpoints(&self, mut endpoints: Endpoints) {
-        endpoints.inherit(&self.endpoints.load());
+        endpoints.inherit_health(&self.endpoints.load());
         self.endpoints.store(Arc::new(endpoints));
         self.changed.notify_waiters();
     }
@@ -136,17 +136,17 @@ impl Upstream {
     pub(crate) fn pick(
         &self,
         endpoints: &Endpoints,
-        preference: Preference,
+        affinity: AffinityKey,
         failures: &Failures,
     ) -> Option<Arc<Endpoint>> {
-        let turn = || self.turn.fetch_add(1, Ordering::Relaxed);
-        let is_sticky = preference.session.is_some() || endpoints.has_client_affinity;
+        let cursor = || self.cursor.fetch_add(1, Ordering::Relaxed);
+        let is_sticky = affinity.session.is_some() || endpoints.has_client_affinity;
         let is_first = failures.refused.is_empty() && failures.broken.is_empty();
         let usual = (is_first || (is_sticky && failures.broken.len() < STICKY_SENDS_MAX))
-            .then(|| endpoints.pick(preference, turn))
+            .then(|| endpoints.pick(affinity, cursor))
             .flatten();
         let usual = usual.filter(|endpoint| !failures.has_refused(endpoint));
-        usual.or_else(|| endpoints.pick_after(failures, turn())).cloned()
+        usual.or_else(|| endpoints.pick_for_retry(failures, cursor())).cloned()
     }
 
     /// Under which connections to an endpoint are kept. Those made with other certificates have another.

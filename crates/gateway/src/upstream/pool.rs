@@ -17,7 +17,7 @@ use crate::io::BoxIo;
 
 /// Connections are closed that were not used for this long to twice as long. Many servers close theirs after five
 /// seconds, and a request that is sent in that moment is lost unless it may be repeated.
-const IDLE: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle connections of one thread to one endpoint; further ones are closed.
 const IDLE_MAX: usize = 256;
 /// Requests at once on a connection of HTTP/2: what servers should allow at least (RFC 9113, 6.5.2).
@@ -93,7 +93,7 @@ impl Pool {
 /// Runs for as long as the pool has connections.
 async fn sweep(pool: Weak<Pool>) {
     loop {
-        tokio::time::sleep(IDLE).await;
+        tokio::time::sleep(IDLE_TIMEOUT).await;
         let Some(pool) = pool.upgrade() else { return };
         let mut state = pool.state.lock();
         state.idle.retain(|_, idle| {

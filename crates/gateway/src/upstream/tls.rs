@@ -31,7 +31,7 @@ impl Connector {
         certificates: &Certificates,
     ) -> io::Result<BoxIo> {
         let generation = certificates.generation();
-        let cached = self.0.lock().clone().filter(|(made_of, _)| *made_of == generation);
+        let cached = self.0.lock().clone().filter(|(cached_generation, _)| *cached_generation == generation);
         let config = match cached {
             Some((_, config)) => config,
             None => Arc::new(config(tls, is_http2, certificates)?),
@@ -91,7 +91,7 @@ impl ServerCertVerifier for Verifier {
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
         let has = |name: &String| match ServerName::try_from(name.as_str()) {
             Ok(name) => verify_server_name(&parsed, &name).is_ok(),
-            Err(_) => has_literally(leaf, name),
+            Err(_) => has_exact_san(leaf, name),
         };
         if self.names.is_empty() {
             verify_server_name(&parsed, server_name)?;
@@ -125,9 +125,9 @@ impl ServerCertVerifier for Verifier {
 }
 
 /// Whether a certificate has this URI, or this name with a wildcard.
-fn has_literally(certificate: &CertificateDer<'_>, wanted: &str) -> bool {
+fn has_exact_san(certificate: &CertificateDer<'_>, expected: &str) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
     let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };
     let mut names = names.value.general_names.iter();
-    names.any(|name| matches!(name, GeneralName::URI(text) | GeneralName::DNSName(text) if *text == wanted))
+    names.any(|name| matches!(name, GeneralName::URI(text) | GeneralName::DNSName(text) if *text == expected))
 }

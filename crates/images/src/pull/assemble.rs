@@ -9,7 +9,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use super::blobs::{self, Fetcher};
 use super::{Inner, PullError};
-use crate::form::{Form, FormError, Layer, Purpose};
+use crate::form::{FormatError, ImageFormat, LayerKind, Purpose};
 use crate::oci::{DOCUMENT_BYTES_MAX, Descriptor, Document, ImageConfig, Manifest};
 use crate::store::{Module, NewImage, Record, check_module};
 use crate::unpack::MODULE_BYTES_MAX;
@@ -32,19 +32,19 @@ pub(crate) async fn assemble(
 ) -> Result<ImageInfo, PullError> {
     let inner = fetcher.inner;
     let Document::Image(manifest) = Document::parse(&body)? else {
-        return Err(FormError::EmptyIndex.into());
+        return Err(FormatError::EmptyIndex.into());
     };
-    blobs::sweep(&inner.store.ingest()?);
+    blobs::sweep(&inner.store.ingest_dir()?);
     let size = check_sizes(&manifest)? + body.len() as u64;
-    fetcher.progress.expect(manifest.blobs().map(|blob| blob.size).sum());
+    fetcher.progress.add_total(manifest.blobs().map(|blob| blob.size).sum());
     fetcher.fetch(&manifest.config).await?;
-    let config = read(inner, &manifest.config.digest)?;
+    let config = read_blob(inner, &manifest.config.digest)?;
     let purpose = fetcher.purpose;
-    Form::of(&manifest, &config, purpose)?;
+    ImageFormat::of(&manifest, &config, purpose)?;
     let fetches: Vec<_> = manifest.layers.iter().map(|layer| fetcher.fetch(layer).boxed()).collect();
     stream::iter(fetches).buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
 
-    let scratch = inner.store.ingest()?.join(format!("unpack-{:016x}", rand::random::<u64>()));
+    let scratch = inner.store.ingest_dir()?.join(format!("unpack-{:016x}", rand::random::<u64>()));
     let store = inner.store.clone();
     let opened = manifest.layers.iter().map(|layer| Ok(blobs::open(inner, &layer.digest)?.1));
     let paths: Vec<PathBuf> = opened.collect::<Result<_, PullError>>()?;
@@ -52,7 +52,7 @@ pub(crate) async fn assemble(
         .blobs()
         .map(|blob| Ok((blob.digest, blobs::open(inner, &blob.digest)?.1)))
         .collect::<Result<_, PullError>>()?;
-    let ingest = inner.store.ingest()?;
+    let ingest = inner.store.ingest_dir()?;
     let is_local = fetcher.session.is_none();
     let work = move || {
         let (manifest, config) = (&manifest, &config);
@@ -71,7 +71,7 @@ pub(crate) async fn assemble(
         }
         done
     };
-    tokio::task::spawn_blocking(work).await.map_err(|error| PullError::GivenUp(error.to_string()))?
+    tokio::task::spawn_blocking(work).await.map_err(|error| PullError::Aborted(error.to_string()))?
 }
 
 fn check_sizes(manifest: &Manifest) -> Result<u64, PullError> {
@@ -86,7 +86,7 @@ fn check_sizes(manifest: &Manifest) -> Result<u64, PullError> {
     Ok(bytes)
 }
 
-fn read(inner: &Inner, digest: &Digest) -> Result<Vec<u8>, PullError> {
+fn read_blob(inner: &Inner, digest: &Digest) -> Result<Vec<u8>, PullError> {
     let (mut file, path) = blobs::open(inner, digest)?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).map_err(DiskError::new("read", &path))?;
@@ -118,15 +118,15 @@ impl Assembly<'_> {
         let manifest_path = self.scratch.join("manifest");
         disk::replace(&manifest_path, &[body])?;
         staged.push((id, manifest_path));
-        let form = Form::of(self.manifest, self.config, self.purpose)?;
+        let form = ImageFormat::of(self.manifest, self.config, self.purpose)?;
         // An artifact's configuration may be anything.
         let config = ImageConfig::parse(self.config).unwrap_or_default();
         let mut modules = Vec::new();
         let mut files = Vec::new();
-        for (at, layer, kind) in form.layers {
+        for (index, layer, kind) in form.layers {
             match kind {
-                Layer::Module => modules.push(self.module(layer, &self.paths[at])?),
-                Layer::Files => files.push(at),
+                LayerKind::Module => modules.push(self.module(layer, &self.paths[index])?),
+                LayerKind::Files => files.push(index),
             }
         }
         let mut root = None;
@@ -142,8 +142,12 @@ impl Assembly<'_> {
         }
         if modules.is_empty() && self.purpose == Purpose::Run {
             let platform = config.platform;
-            let is_foreign = !platform.os.is_empty() && !platform.os.starts_with("wasi");
-            return Err(if is_foreign { FormError::Foreign(platform).into() } else { PullError::NoModule });
+            let is_native = !platform.os.is_empty() && !platform.os.starts_with("wasi");
+            return Err(if is_native {
+                FormatError::NativePlatform(platform).into()
+            } else {
+                PullError::NoModule
+            });
         }
         let record = Record {
             media_type: self.manifest.media_type().to_owned(),
@@ -170,15 +174,15 @@ impl Assembly<'_> {
 
     fn unpack(&self, layers: &[usize], config: &ImageConfig) -> Result<Unpacker, PullError> {
         let mut unpacker = Unpacker::new(self.scratch.join("contents"), Limits::default())?;
-        for (order, at) in layers.iter().enumerate() {
-            let path = &self.paths[*at];
-            let tar = unpacker.layer(crate::unpack::open(path)?)?;
+        for (order, index) in layers.iter().enumerate() {
+            let path = &self.paths[*index];
+            let tar = unpacker.apply_layer(crate::unpack::open(path)?)?;
             // Only where the configuration speaks of these layers and no others.
-            let told = config.rootfs.diff_ids.get(order);
-            if let Some(told) = told.filter(|_| config.rootfs.diff_ids.len() == layers.len())
-                && *told != tar.to_string()
+            let diff_id = config.rootfs.diff_ids.get(order);
+            if let Some(diff_id) = diff_id.filter(|_| config.rootfs.diff_ids.len() == layers.len())
+                && *diff_id != tar.to_string()
             {
-                let problem = format!("its content is {tar}, and the configuration says {told}");
+                let problem = format!("its content is {tar}, and the configuration says {diff_id}");
                 return Err(UnpackError::Archive(problem).into());
             }
         }

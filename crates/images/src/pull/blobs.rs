@@ -28,7 +28,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Attempts that get nothing further before a blob is given up.
 const ATTEMPTS_MAX: u32 = 5;
 /// The pause after the first such attempt; it doubles.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How old half a blob may become before it is removed.
 const LEFTOVER_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
@@ -37,7 +37,7 @@ const LEFTOVER_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 pub(crate) struct Locks(Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>);
 
 impl Locks {
-    fn of(&self, digest: Digest) -> Arc<tokio::sync::Mutex<()>> {
+    fn for_digest(&self, digest: Digest) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.0.lock();
         if let Some(lock) = locks.get(&digest).and_then(Weak::upgrade) {
             return lock;
@@ -60,25 +60,25 @@ pub(crate) struct Fetcher<'a> {
 
 impl Fetcher<'_> {
     /// Makes sure that a blob is here; [`open`] then finds it.
-    pub(crate) async fn fetch(&self, wanted: &Descriptor) -> Result<(), PullError> {
+    pub(crate) async fn fetch(&self, descriptor: &Descriptor) -> Result<(), PullError> {
         let store = &self.inner.store;
-        let ingest = store.ingest()?;
-        let lock = self.inner.blobs.of(wanted.digest);
-        let _turn = lock.lock().await;
-        let complete = ingest.join(wanted.digest.to_hex());
-        if store.blob(&wanted.digest).is_some() || complete.exists() {
-            self.progress.add(wanted.size);
+        let ingest = store.ingest_dir()?;
+        let lock = self.inner.blob_locks.for_digest(descriptor.digest);
+        let _guard = lock.lock().await;
+        let complete = ingest.join(descriptor.digest.to_hex());
+        if store.blob(&descriptor.digest).is_some() || complete.exists() {
+            self.progress.add(descriptor.size);
             return Ok(());
         }
         let Some(session) = self.session else {
             return Err(PullError::Corrupt {
                 from: "the archive".to_owned(),
-                expected: wanted.digest.to_string(),
+                expected: descriptor.digest.to_string(),
                 found: "nothing".to_owned(),
             });
         };
-        let (part, file) = begin(&ingest, &wanted.digest)?;
-        let fetched = self.fill(session, wanted, &part, file).await;
+        let (part, file) = open_partial(&ingest, &descriptor.digest)?;
+        let fetched = self.download(session, descriptor, &part, file).await;
         if matches!(fetched, Ok(()) | Err(PullError::Corrupt { .. } | PullError::TooLarge { .. })) {
             let done = if fetched.is_ok() { fs::rename(&part, &complete) } else { fs::remove_file(&part) };
             done.map_err(DiskError::new("write", &part))?;
@@ -87,43 +87,48 @@ impl Fetcher<'_> {
     }
 
     /// Fetches what is missing of a file that may have a beginning.
-    async fn fill(
+    async fn download(
         &self,
         session: &Session,
-        wanted: &Descriptor,
+        descriptor: &Descriptor,
         path: &Path,
         file: File,
     ) -> Result<(), PullError> {
-        let (file, mut hasher, mut have) = tokio::task::spawn_blocking(move || hash_beginning(file))
+        let (file, mut hasher, mut received) = tokio::task::spawn_blocking(move || hash_partial(file))
             .await
-            .map_err(|error| PullError::GivenUp(error.to_string()))?
+            .map_err(|error| PullError::Aborted(error.to_string()))?
             .map_err(DiskError::new("read", path))?;
         let mut file = tokio::fs::File::from_std(file);
-        self.progress.add(have);
-        let mut vain = 0;
-        while have < wanted.size {
-            let before = have;
-            let failed =
-                match receive(session, wanted, (&mut file, path), (&mut hasher, &mut have), self.progress)
-                    .await
-                {
-                    Ok(()) => continue,
-                    Err(PullError::Registry(error)) if error.is_passing() => error,
-                    Err(error) => return Err(error),
-                };
-            vain = if have > before { 1 } else { vain + 1 };
-            if vain >= ATTEMPTS_MAX {
+        self.progress.add(received);
+        let mut attempts = 0;
+        while received < descriptor.size {
+            let before = received;
+            let failed = match receive(
+                session,
+                descriptor,
+                (&mut file, path),
+                (&mut hasher, &mut received),
+                self.progress,
+            )
+            .await
+            {
+                Ok(()) => continue,
+                Err(PullError::Registry(error)) if error.is_transient() => error,
+                Err(error) => return Err(error),
+            };
+            attempts = if received > before { 1 } else { attempts + 1 };
+            if attempts >= ATTEMPTS_MAX {
                 return Err(failed.into());
             }
-            tracing::debug!(digest = %wanted.digest, have, error = %failed, "a download goes on");
-            tokio::time::sleep(RETRY_PAUSE * 2_u32.pow(vain - 1)).await;
+            tracing::debug!(digest = %descriptor.digest, have = received, error = %failed, "a download goes on");
+            tokio::time::sleep(RETRY_DELAY * 2_u32.pow(attempts - 1)).await;
         }
         file.flush().await.map_err(DiskError::new("write", path))?;
         let found = hasher.finish();
-        if have > wanted.size || found != wanted.digest {
+        if received > descriptor.size || found != descriptor.digest {
             return Err(PullError::Corrupt {
                 from: session.host(),
-                expected: wanted.digest.to_string(),
+                expected: descriptor.digest.to_string(),
                 found: found.to_string(),
             });
         }
@@ -134,31 +139,31 @@ impl Fetcher<'_> {
 /// One request for the rest.
 async fn receive(
     session: &Session,
-    wanted: &Descriptor,
+    descriptor: &Descriptor,
     (file, path): (&mut tokio::fs::File, &Path),
-    (hasher, have): (&mut Hasher, &mut u64),
+    (hasher, received): (&mut Hasher, &mut u64),
     progress: &Progress,
 ) -> Result<(), PullError> {
-    let answer = session.blob(&wanted.digest, *have).await?;
-    let goes_on = answer.status() == StatusCode::PARTIAL_CONTENT
-        && answer
+    let response = session.blob(&descriptor.digest, *received).await?;
+    let is_resumed = response.status() == StatusCode::PARTIAL_CONTENT
+        && response
             .headers()
             .get(CONTENT_RANGE)
             .and_then(|range| range.to_str().ok())
-            .is_none_or(|range| range.trim_start_matches("bytes ").starts_with(&format!("{have}-")));
-    if *have > 0 && !goes_on {
+            .is_none_or(|range| range.trim_start_matches("bytes ").starts_with(&format!("{received}-")));
+    if *received > 0 && !is_resumed {
         // It begins again, and so do we.
-        progress.subtract_bytes(*have);
-        (*have, *hasher) = (0, Hasher::default());
+        progress.subtract_bytes(*received);
+        (*received, *hasher) = (0, Hasher::default());
         file.set_len(0).await.map_err(DiskError::new("write", path))?;
         file.seek(SeekFrom::Start(0)).await.map_err(DiskError::new("write", path))?;
     }
-    let broken = |why: String| RegistryError::Unreachable { host: session.host(), why };
-    let mut body = answer.into_body();
+    let broken = |reason: String| RegistryError::Unreachable { host: session.host(), reason };
+    let mut body = response.into_body();
     loop {
         let frame = match tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
             Ok(Some(Ok(frame))) => frame,
-            Ok(None) if *have < wanted.size => {
+            Ok(None) if *received < descriptor.size => {
                 return Err(broken("the blob ends too early".to_owned()).into());
             }
             Ok(None) => return Ok(()),
@@ -166,9 +171,9 @@ async fn receive(
             Err(_) => return Err(broken("it stopped sending".to_owned()).into()),
         };
         let Ok(data) = frame.into_data() else { continue };
-        *have += data.len() as u64;
-        if *have > wanted.size {
-            return Err(PullError::TooLarge { what: "blobs", bytes: *have, max: wanted.size });
+        *received += data.len() as u64;
+        if *received > descriptor.size {
+            return Err(PullError::TooLarge { what: "blobs", bytes: *received, max: descriptor.size });
         }
         hasher.update(&data);
         file.write_all(&data).await.map_err(DiskError::new("write", path))?;
@@ -177,26 +182,30 @@ async fn receive(
 }
 
 /// Fetches a blob into a file that is there, in one attempt.
-pub(crate) async fn copy(session: &Session, wanted: &Descriptor, to: &Path) -> Result<(), PullError> {
+pub(crate) async fn download_to(
+    session: &Session,
+    descriptor: &Descriptor,
+    to: &Path,
+) -> Result<(), PullError> {
     let opened = OpenOptions::new().write(true).truncate(true).open(to);
     let mut file = tokio::fs::File::from_std(opened.map_err(DiskError::new("write", to))?);
-    let (mut hasher, mut have) = (Hasher::default(), 0);
-    receive(session, wanted, (&mut file, to), (&mut hasher, &mut have), &Progress::default()).await?;
+    let (mut hasher, mut received) = (Hasher::default(), 0);
+    receive(session, descriptor, (&mut file, to), (&mut hasher, &mut received), &Progress::default()).await?;
     file.flush().await.map_err(DiskError::new("write", to))?;
     Ok(())
 }
 
 /// Opens a blob that was fetched, wherever it is by now: another pull may have put it in place.
 pub(crate) fn open(inner: &Inner, digest: &Digest) -> Result<(File, PathBuf), PullError> {
-    let fetched = inner.store.ingest()?.join(digest.to_hex());
-    let places = [Some(fetched.clone()), inner.store.blob(digest), Some(fetched)];
+    let fetched = inner.store.ingest_dir()?.join(digest.to_hex());
+    let candidates = [Some(fetched.clone()), inner.store.blob(digest), Some(fetched)];
     let opened =
-        places.into_iter().flatten().find_map(|path| File::open(&path).ok().map(|file| (file, path)));
+        candidates.into_iter().flatten().find_map(|path| File::open(&path).ok().map(|file| (file, path)));
     opened.ok_or(PullError::Removed)
 }
 
 /// The file for a blob that is being fetched; one of its own when another process has that one.
-fn begin(ingest: &Path, digest: &Digest) -> Result<(PathBuf, File), DiskError> {
+fn open_partial(ingest: &Path, digest: &Digest) -> Result<(PathBuf, File), DiskError> {
     let name = digest.to_hex();
     let names = [format!("{name}.part"), format!("{name}.{:016x}.part", rand::random::<u64>())];
     let mut opened = None;
@@ -215,13 +224,13 @@ fn begin(ingest: &Path, digest: &Digest) -> Result<(PathBuf, File), DiskError> {
 }
 
 /// What is there of a file, ready to be gone on with.
-fn hash_beginning(mut file: File) -> std::io::Result<(File, Hasher, u64)> {
-    let (mut hasher, mut length, mut piece) = (Hasher::default(), 0, vec![0; 64 << 10]);
+fn hash_partial(mut file: File) -> std::io::Result<(File, Hasher, u64)> {
+    let (mut hasher, mut length, mut chunk) = (Hasher::default(), 0, vec![0; 64 << 10]);
     loop {
-        match file.read(&mut piece)? {
+        match file.read(&mut chunk)? {
             0 => return Ok((file, hasher, length)),
             read => {
-                hasher.update(&piece[..read]);
+                hasher.update(&chunk[..read]);
                 length += read as u64;
             }
         }

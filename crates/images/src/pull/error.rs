@@ -1,6 +1,6 @@
 //! Why an image was not pulled, as pod events say it.
 
-use crate::form::FormError;
+use crate::form::FormatError;
 use crate::oci::ManifestError;
 use crate::pull::signatures::SignatureError;
 use crate::registry::RegistryError;
@@ -29,7 +29,7 @@ pub enum PullError {
     Manifest(#[from] ManifestError),
     /// It is not for sandboxes.
     #[error(transparent)]
-    Form(#[from] FormError),
+    Format(#[from] FormatError),
     /// It has files, and no module among them.
     #[error("none of its files is a WebAssembly module")]
     NoModule,
@@ -70,7 +70,7 @@ pub enum PullError {
     Removed,
     /// The process stops, or a part of it failed.
     #[error("the pull was given up: {0}")]
-    GivenUp(String),
+    Aborted(String),
 }
 
 impl From<DiskError> for PullError {
@@ -82,7 +82,7 @@ impl From<DiskError> for PullError {
 impl From<CommitError> for PullError {
     fn from(error: CommitError) -> Self {
         match error {
-            CommitError::Blob(_) => Self::Removed,
+            CommitError::MissingBlob(_) => Self::Removed,
             CommitError::Open(error) => Self::Store(error),
         }
     }

@@ -22,8 +22,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::form::{self, Purpose};
 use crate::oci::{Descriptor, Document};
-use crate::registry::hosts::{self, Capability, Endpoint, Trust};
-use crate::registry::http::Http;
+use crate::registry::hosts::{self, Capability, Endpoint, TlsSettings};
+use crate::registry::http::HttpClient;
 use crate::registry::{RegistryError, Session};
 use crate::store::NewImage;
 use crate::{Credentials, Digest, ImageInfo, Reference, Store};
@@ -68,16 +68,16 @@ impl ClusterRegistry {
     ) -> Result<(), PullError> {
         let mut endpoint = Endpoint::of_cluster(&self.url);
         endpoint.headers.insert(header, HeaderValue::from_static("1"));
-        let http = Http::over(self.tls.clone());
+        let http = HttpClient::with_tls(self.tls.clone());
         let session = Session::new(endpoint, http, Credentials::default(), repository, false);
-        let wanted = Descriptor {
+        let requested = Descriptor {
             media_type: String::new(),
             digest: *digest,
             size,
             platform: None,
             annotations: Default::default(),
         };
-        blobs::copy(&session, &wanted, to).await
+        blobs::download_to(&session, &requested, to).await
     }
 }
 
@@ -95,7 +95,7 @@ impl Progress {
         (self.done.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn expect(&self, bytes: u64) {
+    pub(crate) fn add_total(&self, bytes: u64) {
         self.total.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -110,11 +110,11 @@ impl Progress {
 }
 
 type Outcome = Result<ImageInfo, Arc<PullError>>;
-type Running = Shared<BoxFuture<'static, Outcome>>;
+type PullFuture = Shared<BoxFuture<'static, Outcome>>;
 
 /// A pull that others may share.
 pub struct Pull {
-    running: Running,
+    running: PullFuture,
     /// How far it is.
     pub progress: Arc<Progress>,
 }
@@ -124,7 +124,7 @@ impl Pull {
     ///
     /// # Errors
     /// See [`PullError`].
-    pub async fn done(self) -> Outcome {
+    pub async fn wait(self) -> Outcome {
         self.running.await
     }
 }
@@ -147,11 +147,11 @@ type MasterUrls = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 pub(crate) struct Inner {
     pub(crate) store: Store,
     pub(crate) config: PullConfig,
-    cluster: OnceLock<(MasterUrls, Http)>,
+    cluster: OnceLock<(MasterUrls, HttpClient)>,
     /// For servers of which no file says whom they are believed by.
-    public: OnceLock<Http>,
+    default_http: OnceLock<HttpClient>,
     pulls: Mutex<HashMap<Key, SharedPull>>,
-    pub(crate) blobs: blobs::Locks,
+    pub(crate) blob_locks: blobs::Locks,
 }
 
 impl std::fmt::Debug for Puller {
@@ -170,20 +170,20 @@ impl Puller {
     /// Pulls into `store`.
     #[must_use]
     pub fn new(store: Store, config: PullConfig) -> Self {
-        let (cluster, public, pulls, blobs) = Default::default();
-        let inner = Inner { store, config, cluster, public, pulls, blobs };
+        let (cluster, default_http, pulls, blob_locks) = Default::default();
+        let inner = Inner { store, config, cluster, default_http, pulls, blob_locks };
         Self { inner: Arc::new(inner) }
     }
 
     /// Says where images of [`CLUSTER_REGISTRY`] are: `masters` gives the URLs of the masters, in the order in
     /// which they are to be asked. The first word counts: nodes of one process share what they pull.
-    pub fn join(
+    pub fn set_cluster_registry(
         &self,
         dialer: coracle_uplink::Dialer,
         tls: rustls::ClientConfig,
         masters: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) {
-        let _ = self.inner.cluster.set((Box::new(masters), Http::dialling(dialer, tls)));
+        let _ = self.inner.cluster.set((Box::new(masters), HttpClient::with_dialer(dialer, tls)));
     }
 
     /// The store that images are pulled into.
@@ -217,12 +217,12 @@ impl Puller {
         }
         pulls.retain(|_, (running, _)| running.upgrade().is_some());
         let progress = Arc::new(Progress::default());
-        let work = work(self.inner.clone(), key.clone(), progress.clone());
-        let task = AbortOnDropHandle::new(tokio::spawn(work));
+        let pull = run_pull(self.inner.clone(), key.clone(), progress.clone());
+        let task = AbortOnDropHandle::new(tokio::spawn(pull));
         let running = async move {
             match task.await {
                 Ok(outcome) => outcome.map_err(Arc::new),
-                Err(error) => Err(Arc::new(PullError::GivenUp(error.to_string()))),
+                Err(error) => Err(Arc::new(PullError::Aborted(error.to_string()))),
             }
         };
         let running = running.boxed().shared();
@@ -245,7 +245,7 @@ impl Puller {
     /// # Errors
     /// See [`PullError`].
     pub async fn pull_for(&self, name: &str, credentials: &Credentials, purpose: Purpose) -> Outcome {
-        self.start_for(name, credentials, purpose).done().await
+        self.start_for(name, credentials, purpose).wait().await
     }
 }
 
@@ -255,9 +255,9 @@ impl Inner {
         &self,
         name: &Reference,
         credentials: &Credentials,
-        need: Capability,
+        capability: Capability,
     ) -> Result<Vec<Session>, PullError> {
-        let pushes = need == Capability::Push;
+        let pushes = capability == Capability::Push;
         if name.domain() == CLUSTER_REGISTRY
             && let Some((masters, http)) = self.cluster.get()
         {
@@ -269,10 +269,10 @@ impl Inner {
         }
         let mut sessions = Vec::new();
         for endpoint in hosts::endpoints(&self.config.hosts, name.domain())? {
-            if !endpoint.can(need) {
+            if !endpoint.supports(capability) {
                 continue;
             }
-            let http = self.http(&endpoint.trust);
+            let http = self.http(&endpoint.tls);
             let http =
                 http.map_err(|problem| RegistryError::Invalid { host: endpoint.base.clone(), problem })?;
             // They are for the registry; a mirror has its own, in its headers.
@@ -286,30 +286,30 @@ impl Inner {
 
 impl Inner {
     /// Connections by a trust; those by the usual one are shared.
-    fn http(&self, trust: &Trust) -> Result<Http, String> {
-        if *trust != Trust::default() {
-            return Http::new(trust);
+    fn http(&self, tls: &TlsSettings) -> Result<HttpClient, String> {
+        if *tls != TlsSettings::default() {
+            return HttpClient::new(tls);
         }
-        match self.public.get() {
+        match self.default_http.get() {
             Some(http) => Ok(http.clone()),
-            None => Http::new(trust).map(|http| self.public.get_or_init(|| http).clone()),
+            None => HttpClient::new(tls).map(|http| self.default_http.get_or_init(|| http).clone()),
         }
     }
 }
 
-async fn work(
+async fn run_pull(
     inner: Arc<Inner>,
     (name, credentials, purpose): Key,
     progress: Arc<Progress>,
 ) -> Result<ImageInfo, PullError> {
     let reference: Reference = name.parse()?;
-    let need = if reference.digest().is_some() { Capability::Pull } else { Capability::Resolve };
-    let sessions = inner.sessions(&reference, &credentials, need)?;
+    let capability = if reference.digest().is_some() { Capability::Pull } else { Capability::Resolve };
+    let sessions = inner.sessions(&reference, &credentials, capability)?;
     let last = sessions.len() - 1;
-    for (at, session) in sessions.iter().enumerate() {
+    for (index, session) in sessions.iter().enumerate() {
         match pull_from(&inner, session, &reference, purpose, &progress).await {
             // What one server does not have, or garbles, the next may give.
-            Err(error @ (PullError::Registry(_) | PullError::Corrupt { .. })) if at < last => {
+            Err(error @ (PullError::Registry(_) | PullError::Corrupt { .. })) if index < last => {
                 tracing::info!(%name, %error, "a mirror does not give the image");
             }
             outcome => return outcome,
@@ -326,29 +326,29 @@ async fn pull_from(
     progress: &Progress,
 ) -> Result<ImageInfo, PullError> {
     let store = &inner.store;
-    let wanted = name.digest().map(|digest| digest.to_string());
-    let wanted = wanted.as_deref().or(name.tag()).unwrap_or("latest");
+    let requested = name.digest().map(|digest| digest.to_string());
+    let requested = requested.as_deref().or(name.tag()).unwrap_or("latest");
     // Asking for the digest alone is cheap, and not counted by registries that ration pulls.
     if name.digest().is_none()
-        && let Some(known) = store.resolve(&name.to_string())
-        && let Some(digest) = session.manifest_digest(wanted).await?
-        && store.resolve(&name.with_digest(digest).to_string()).is_some_and(|image| image.id == known.id)
+        && let Some(existing) = store.resolve(&name.to_string())
+        && let Some(digest) = session.manifest_digest(requested).await?
+        && store.resolve(&name.with_digest(digest).to_string()).is_some_and(|image| image.id == existing.id)
     {
         signatures::check(inner, session, name, digest).await?;
-        return Ok(known);
+        return Ok(existing);
     }
-    let (mut body, top) = session.manifest(wanted).await?;
-    signatures::check(inner, session, name, top).await?;
-    let mut id = top;
+    let (mut body, top_digest) = session.manifest(requested).await?;
+    signatures::check(inner, session, name, top_digest).await?;
+    let mut id = top_digest;
     if let Document::Index(index) = Document::parse(&body)? {
-        let chosen = form::choose(&index)?;
+        let chosen = form::select_manifest(&index)?;
         (body, id) = session.manifest(&chosen.digest.to_string()).await?;
     }
-    let names = names(name, top, id);
-    if let Some(known) = store.resolve(&id.to_string())
+    let names = names(name, top_digest, id);
+    if let Some(existing) = store.resolve(&id.to_string())
         && let Some(record) = store.record(&id)
     {
-        let (staged, size) = (Vec::new(), known.size);
+        let (staged, size) = (Vec::new(), existing.size);
         let image = NewImage { id, record, size, names, is_local: false, staged, root: None };
         return Ok(store.commit(image)?);
     }
@@ -358,8 +358,8 @@ async fn pull_from(
 
 /// Everything that leads to the image from now on: its tag, and the digests by which others may ask
 /// for it.
-pub(crate) fn names(name: &Reference, top: Digest, id: Digest) -> Vec<Reference> {
-    let mut names = vec![name.with_digest(id), name.with_digest(top)];
+pub(crate) fn names(name: &Reference, top_digest: Digest, id: Digest) -> Vec<Reference> {
+    let mut names = vec![name.with_digest(id), name.with_digest(top_digest)];
     names.dedup();
     if name.digest().is_none() {
         names.push(name.clone());

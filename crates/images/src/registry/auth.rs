@@ -42,7 +42,7 @@ impl Credentials {
             return None;
         }
         let pair = STANDARD.encode(format!("{}:{}", self.username, self.password));
-        secret("Basic", &pair)
+        authorization_header("Basic", &pair)
     }
 }
 
@@ -54,7 +54,7 @@ impl fmt::Debug for Credentials {
 }
 
 /// A value for `Authorization`; none when the secret holds what no header may.
-pub(super) fn secret(scheme: &str, secret: &str) -> Option<HeaderValue> {
+pub(super) fn authorization_header(scheme: &str, secret: &str) -> Option<HeaderValue> {
     let mut value = HeaderValue::try_from(format!("{scheme} {secret}")).ok()?;
     value.set_sensitive(true);
     Some(value)
@@ -71,15 +71,15 @@ pub(crate) enum Challenge {
 
 impl Challenge {
     /// The strongest thing that an answer of 401 asks for; none when it says nothing known.
-    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let mut basic = None;
         for value in headers.get_all(WWW_AUTHENTICATE) {
             let text = value.to_str().unwrap_or_default();
             let (scheme, rest) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
             if scheme.eq_ignore_ascii_case("bearer") {
-                let of = |name: &str| parameter(rest, name).unwrap_or_default();
-                if !of("realm").is_empty() {
-                    let (realm, service, scope) = (of("realm"), of("service"), of("scope"));
+                let param = |name: &str| parameter(rest, name).unwrap_or_default();
+                if !param("realm").is_empty() {
+                    let (realm, service, scope) = (param("realm"), param("service"), param("scope"));
                     return Some(Self::Token { realm, service, scope });
                 }
             } else if scheme.eq_ignore_ascii_case("basic") {
@@ -125,17 +125,17 @@ fn unquote(text: &str) -> (String, &str) {
 
 /// What a token server answers.
 #[derive(Deserialize)]
-pub(super) struct Token {
+pub(super) struct TokenResponse {
     #[serde(default)]
     token: String,
     #[serde(default)]
     access_token: String,
 }
 
-impl Token {
+impl TokenResponse {
     pub(super) fn header(&self) -> Option<HeaderValue> {
         let token = if self.token.is_empty() { &self.access_token } else { &self.token };
-        if token.is_empty() { None } else { secret("Bearer", token) }
+        if token.is_empty() { None } else { authorization_header("Bearer", token) }
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
         for value in values {
             headers.append(WWW_AUTHENTICATE, value.parse().unwrap());
         }
-        Challenge::of(&headers)
+        Challenge::from_headers(&headers)
     }
 
     #[test]

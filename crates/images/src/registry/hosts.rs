@@ -65,12 +65,12 @@ pub(crate) struct Endpoint {
     pub(crate) pull: bool,
     pub(crate) push: bool,
     pub(crate) headers: HeaderMap,
-    pub(crate) trust: Trust,
+    pub(crate) tls: TlsSettings,
 }
 
 /// Whom a server is believed by, and how we prove ourselves.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Trust {
+pub(crate) struct TlsSettings {
     /// PEM of further authorities; empty for those of this machine alone.
     pub(crate) ca_pem: String,
     /// PEM of a certificate and its key.
@@ -80,7 +80,7 @@ pub(crate) struct Trust {
 
 impl Endpoint {
     /// The registry itself, of which no file speaks.
-    fn plain(registry: &str) -> Self {
+    fn default_for(registry: &str) -> Self {
         let host = if registry == "docker.io" { DOCKER_HUB } else { registry };
         let scheme = if is_loopback(registry) { "http" } else { "https" };
         Self {
@@ -90,17 +90,17 @@ impl Endpoint {
             pull: true,
             push: true,
             headers: HeaderMap::new(),
-            trust: Trust::default(),
+            tls: TlsSettings::default(),
         }
     }
 
     /// A master of the cluster, which serves the distribution API beside its own.
     pub(crate) fn of_cluster(url: &str) -> Self {
-        Self { base: format!("{}/v2", url.trim_end_matches('/')), ..Self::plain("coracle.local") }
+        Self { base: format!("{}/v2", url.trim_end_matches('/')), ..Self::default_for("coracle.local") }
     }
 
-    pub(crate) fn can(&self, need: Capability) -> bool {
-        match need {
+    pub(crate) fn supports(&self, capability: Capability) -> bool {
+        match capability {
             Capability::Resolve => self.resolve,
             Capability::Pull => self.pull,
             Capability::Push => self.push,
@@ -164,7 +164,7 @@ pub(crate) fn endpoints(folders: &[PathBuf], registry: &str) -> Result<Vec<Endpo
             }
         }
     }
-    Ok(vec![Endpoint::plain(registry)])
+    Ok(vec![Endpoint::default_for(registry)])
 }
 
 fn parse(text: &str, path: &Path, registry: &str) -> Result<Vec<Endpoint>, String> {
@@ -180,7 +180,7 @@ fn parse(text: &str, path: &Path, registry: &str) -> Result<Vec<Endpoint>, Strin
         Some(toml::Value::String(url)) => Some(url),
         Some(_) => return Err("server is not a string".to_owned()),
     };
-    let of_server: Settings = file.try_into().map_err(|error| error.to_string())?;
+    let server_settings: Settings = file.try_into().map_err(|error| error.to_string())?;
     let folder = path.parent().unwrap_or(Path::new("."));
     let mut found = Vec::new();
     for (url, settings) in hosts {
@@ -189,8 +189,8 @@ fn parse(text: &str, path: &Path, registry: &str) -> Result<Vec<Endpoint>, Strin
         found.push(endpoint.map_err(|problem| format!("host {url:?}: {problem}"))?);
     }
     found.push(match server {
-        Some(url) => endpoint(&url, of_server, folder, None)?,
-        None => Endpoint::plain(registry),
+        Some(url) => endpoint(&url, server_settings, folder, None)?,
+        None => Endpoint::default_for(registry),
     });
     Ok(found)
 }
@@ -233,16 +233,16 @@ fn endpoint(
         pull: can("pull"),
         push: can("push"),
         headers,
-        trust: trust(settings.ca.as_ref(), settings.client.as_ref(), settings.skip_verify, folder)?,
+        tls: load_tls(settings.ca.as_ref(), settings.client.as_ref(), settings.skip_verify, folder)?,
     })
 }
 
-fn trust(
+fn load_tls(
     ca: Option<&OneOrMore>,
     client: Option<&ClientFiles>,
     skip_verify: bool,
     folder: &Path,
-) -> Result<Trust, String> {
+) -> Result<TlsSettings, String> {
     let read = |name: &str| {
         let path = folder.join(name);
         fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))
@@ -264,7 +264,7 @@ fn trust(
             _ => return Err("client: one certificate can be shown".to_owned()),
         },
     };
-    Ok(Trust { ca_pem, client, skip_verify })
+    Ok(TlsSettings { ca_pem, client, skip_verify })
 }
 
 /// Whether a registry is on this machine's loopback, which nobody else can listen to.
@@ -315,11 +315,11 @@ mod tests {
         let expected =
             ["http://mirror:5000/v2", "https://cache.example/v2/hub", "https://registry-1.docker.io/v2"];
         assert_eq!(bases(&found), expected);
-        assert!(found[0].can(Capability::Pull) && !found[0].can(Capability::Push));
+        assert!(found[0].supports(Capability::Pull) && !found[0].supports(Capability::Push));
         assert_eq!(found[0].headers.get_all("x-a").iter().count(), 2);
         assert_eq!(found[0].mirror_of.as_deref(), Some("docker.io"));
         assert_eq!(found[2].mirror_of, None);
-        assert_eq!(found[1].trust, Trust { ca_pem: "PEM\n".into(), client: None, skip_verify: true });
+        assert_eq!(found[1].tls, TlsSettings { ca_pem: "PEM\n".into(), client: None, skip_verify: true });
         // Another registry has no file, until there is a default.
         assert_eq!(bases(&endpoints(&[dir.path().to_owned()], "a.io").unwrap()), ["https://a.io/v2"]);
         fs::create_dir(dir.path().join("_default")).unwrap();

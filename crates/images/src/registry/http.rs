@@ -19,12 +19,12 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio_util::io::ReaderStream;
 
-use super::hosts::Trust;
+use super::hosts::TlsSettings;
 
 /// How long a server may take to begin its answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an unused connection is kept.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Redirects that are followed for one request.
 const REDIRECTS_MAX: usize = 5;
 
@@ -55,13 +55,13 @@ impl Payload {
 
 /// Sends requests to servers that one trust is for. Clones share connections.
 #[derive(Clone)]
-pub(crate) struct Http(Client<HttpsConnector<Dialer>, BoxBody<Bytes, io::Error>>);
+pub(crate) struct HttpClient(Client<HttpsConnector<Dialer>, BoxBody<Bytes, io::Error>>);
 
-impl Http {
+impl HttpClient {
     /// # Errors
     /// When certificates cannot be used, or this machine trusts nobody.
-    pub(crate) fn new(trust: &Trust) -> Result<Self, String> {
-        let identity = match &trust.client {
+    pub(crate) fn new(settings: &TlsSettings) -> Result<Self, String> {
+        let identity = match &settings.client {
             Some((certificate, key)) => {
                 let credential = Credential { cert_pem: certificate.clone(), key_pem: key.clone() };
                 Some(Identity::new(&credential).map_err(|error| error.to_string())?)
@@ -69,29 +69,31 @@ impl Http {
             None => None,
         };
         let identity = identity.as_ref();
-        let config = match (trust.skip_verify, trust.ca_pem.is_empty()) {
-            (true, _) => tls::credulous_client(identity),
-            (false, false) => tls::client_of_others(identity, &trust.ca_pem),
+        let config = match (settings.skip_verify, settings.ca_pem.is_empty()) {
+            (true, _) => tls::insecure_client(identity),
+            (false, false) => tls::third_party_client(identity, &settings.ca_pem),
             (false, true) => tls::public_client(identity),
         };
         // A machine without authorities can still ask by plain HTTP; `https` then fails by itself.
         match config {
-            Err(_) if trust.ca_pem.is_empty() && identity.is_none() => Ok(Self::over(believing_nobody()?)),
-            config => Ok(Self::over(config.map_err(|error| error.to_string())?)),
+            Err(_) if settings.ca_pem.is_empty() && identity.is_none() => {
+                Ok(Self::with_tls(config_without_roots()?))
+            }
+            config => Ok(Self::with_tls(config.map_err(|error| error.to_string())?)),
         }
     }
 
     /// With TLS settings of the caller's.
-    pub(crate) fn over(config: rustls::ClientConfig) -> Self {
-        Self::dialling(Dialer::default(), config)
+    pub(crate) fn with_tls(config: rustls::ClientConfig) -> Self {
+        Self::with_dialer(Dialer::default(), config)
     }
 
     /// With TLS settings and connections of the caller's.
-    pub(crate) fn dialling(dialer: Dialer, mut config: rustls::ClientConfig) -> Self {
+    pub(crate) fn with_dialer(dialer: Dialer, mut config: rustls::ClientConfig) -> Self {
         config.alpn_protocols.clear();
         let https = HttpsConnectorBuilder::new().with_tls_config(config).https_or_http().enable_http1();
         let mut builder = Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
         Self(builder.build(https.wrap_connector(dialer)))
     }
 
@@ -109,12 +111,12 @@ impl Http {
         let mut uri = uri.clone();
         let mut headers = headers.clone();
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.send_once(method, &uri, &headers, payload).await?;
-            let location = answer.headers().get(LOCATION).filter(|_| answer.status().is_redirection());
+            let response = self.send_once(method, &uri, &headers, payload).await?;
+            let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
             let Some(location) = location.and_then(|location| location.to_str().ok()) else {
-                return Ok(answer);
+                return Ok(response);
             };
-            let next = resolve(&uri, location)?;
+            let next = resolve_location(&uri, location)?;
             if uri.scheme_str() == Some("https") && next.scheme_str() != Some("https") {
                 return Err(format!("{uri} redirects to {next}, which is not encrypted"));
             }
@@ -148,15 +150,15 @@ impl Http {
         let request = request.body(body).map_err(|error| error.to_string())?;
         let sending = self.0.request(request);
         // A large payload takes its time; the server's silence after it is what is bounded.
-        let patience = ANSWER_TIMEOUT + Duration::from_secs(length >> 16);
-        match tokio::time::timeout(patience, sending).await {
-            Ok(answer) => answer.map_err(|error| innermost(&error)),
-            Err(_) => Err(format!("no answer within {} s", patience.as_secs())),
+        let timeout = RESPONSE_TIMEOUT + Duration::from_secs(length >> 16);
+        match tokio::time::timeout(timeout, sending).await {
+            Ok(response) => response.map_err(|error| root_cause(&error)),
+            Err(_) => Err(format!("no answer within {} s", timeout.as_secs())),
         }
     }
 }
 
-fn believing_nobody() -> Result<rustls::ClientConfig, String> {
+fn config_without_roots() -> Result<rustls::ClientConfig, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| error.to_string())?;
@@ -164,7 +166,7 @@ fn believing_nobody() -> Result<rustls::ClientConfig, String> {
 }
 
 /// Where a redirect or an upload goes on: an absolute URL, or a path of the same server.
-pub(crate) fn resolve(base: &Uri, location: &str) -> Result<Uri, String> {
+pub(crate) fn resolve_location(base: &Uri, location: &str) -> Result<Uri, String> {
     let text = if location.starts_with('/') && !location.starts_with("//") {
         let scheme = base.scheme_str().unwrap_or("https");
         format!("{scheme}://{}{location}", base.authority().map_or("", |host| host.as_str()))
@@ -179,7 +181,7 @@ pub(crate) fn resolve(base: &Uri, location: &str) -> Result<Uri, String> {
 }
 
 /// The cause that says most.
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -194,7 +196,7 @@ mod tests {
     #[test]
     fn locations_are_absolute_or_of_the_same_server() {
         let base: Uri = "https://a.io:5000/v2/x".parse().unwrap();
-        let go = |location: &str| resolve(&base, location).map(|uri| uri.to_string());
+        let go = |location: &str| resolve_location(&base, location).map(|uri| uri.to_string());
         assert_eq!(go("/y?z=1").unwrap(), "https://a.io:5000/y?z=1");
         assert_eq!(go("http://b.io/y").unwrap(), "http://b.io/y");
         for bad in ["//b.io/y", "y", "file:///etc/passwd", "https://", ""] {

@@ -24,12 +24,12 @@ use serde::Deserialize;
 
 use crate::Digest;
 use crate::oci::{DOCUMENT_BYTES_MAX, media};
-use auth::{Challenge, Credentials, Token};
+use auth::{Challenge, Credentials, TokenResponse};
 use hosts::Endpoint;
-use http::{Http, Payload, resolve};
+use http::{HttpClient, Payload, resolve_location};
 
 /// Largest answer that is read for what it says about an error or a token, in bytes.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// How long a server may take over a manifest once it has begun.
 const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -37,22 +37,22 @@ const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     /// There is no connection, or it broke.
-    #[error("cannot reach {host}: {why}")]
+    #[error("cannot reach {host}: {reason}")]
     Unreachable {
         /// The server.
         host: String,
         /// What went wrong.
-        why: String,
+        reason: String,
     },
     /// The credentials, or their absence, are not enough.
-    #[error("{host} refuses access to {repository}: {why}")]
+    #[error("{host} refuses access to {repository}: {reason}")]
     Unauthorized {
         /// The server.
         host: String,
         /// What was asked for.
         repository: String,
         /// What it says.
-        why: String,
+        reason: String,
     },
     /// There is no such thing.
     #[error("{what} is not found at {host}")]
@@ -63,14 +63,14 @@ pub enum RegistryError {
         what: String,
     },
     /// It answered with an error.
-    #[error("{host} answered {code}: {why}")]
+    #[error("{host} answered {code}: {reason}")]
     Refused {
         /// The server.
         host: String,
         /// The status code.
         code: u16,
         /// What it says.
-        why: String,
+        reason: String,
     },
     /// Its answer cannot be used.
     #[error("the answer of {host} cannot be used: {problem}")]
@@ -84,7 +84,7 @@ pub enum RegistryError {
 
 impl RegistryError {
     /// Whether the same request may well work in a moment.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             Self::Refused { code, .. } => *code >= 500 || *code == 429,
@@ -96,7 +96,7 @@ impl RegistryError {
 /// One repository at one server.
 pub(crate) struct Session {
     endpoint: Endpoint,
-    http: Http,
+    http: HttpClient,
     credentials: Credentials,
     repository: String,
     /// `pull`, or `pull,push`.
@@ -108,13 +108,13 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(
         endpoint: Endpoint,
-        http: Http,
+        http: HttpClient,
         credentials: Credentials,
         repository: &str,
         pushes: bool,
     ) -> Self {
-        let given = (!credentials.registry_token.is_empty())
-            .then(|| auth::secret("Bearer", &credentials.registry_token))
+        let bearer = (!credentials.registry_token.is_empty())
+            .then(|| auth::authorization_header("Bearer", &credentials.registry_token))
             .flatten();
         Self {
             endpoint,
@@ -122,7 +122,7 @@ impl Session {
             credentials,
             repository: repository.to_owned(),
             actions: if pushes { "pull,push" } else { "pull" },
-            authorization: Mutex::new(given),
+            authorization: Mutex::new(bearer),
         }
     }
 
@@ -134,12 +134,12 @@ impl Session {
 
     /// The manifest that a tag or digest leads to.
     pub(crate) async fn manifest(&self, reference: &str) -> Result<(Bytes, Digest), RegistryError> {
-        let answer = self.ask_for_manifest(Method::GET, reference).await?;
-        let told = content_digest(&answer);
-        let body = self.read(answer, DOCUMENT_BYTES_MAX).await?;
+        let response = self.request_manifest(Method::GET, reference).await?;
+        let reported = content_digest(&response);
+        let body = self.read_body(response, DOCUMENT_BYTES_MAX).await?;
         let digest = Digest::of(&body);
-        let wanted = reference.parse::<Digest>().ok().or(told);
-        if wanted.is_some_and(|wanted| wanted != digest) {
+        let expected = reference.parse::<Digest>().ok().or(reported);
+        if expected.is_some_and(|expected| expected != digest) {
             return Err(self.invalid(format!("the manifest of {reference} has the digest {digest}")));
         }
         Ok((body, digest))
@@ -147,10 +147,10 @@ impl Session {
 
     /// The digest that a tag leads to, where the server tells it without the manifest.
     pub(crate) async fn manifest_digest(&self, reference: &str) -> Result<Option<Digest>, RegistryError> {
-        Ok(content_digest(&self.ask_for_manifest(Method::HEAD, reference).await?))
+        Ok(content_digest(&self.request_manifest(Method::HEAD, reference).await?))
     }
 
-    async fn ask_for_manifest(
+    async fn request_manifest(
         &self,
         method: Method,
         reference: &str,
@@ -160,8 +160,8 @@ impl Session {
         for media_type in media::MANIFESTS {
             headers.append(ACCEPT, HeaderValue::from_static(media_type));
         }
-        let answer = self.send(&method, &uri, headers, &Payload::Empty).await?;
-        self.expect(answer, &[StatusCode::OK], &format!("{}:{reference}", self.repository)).await
+        let response = self.send(&method, &uri, headers, &Payload::Empty).await?;
+        self.expect_status(response, &[StatusCode::OK], &format!("{}:{reference}", self.repository)).await
     }
 
     /// A blob's bytes from `offset` on. The server may begin at 0 all the same, and then answers 200.
@@ -176,15 +176,15 @@ impl Session {
             let range = HeaderValue::try_from(format!("bytes={offset}-"));
             headers.insert(RANGE, range.map_err(|error| self.invalid(error.to_string()))?);
         }
-        let answer = self.send(&Method::GET, &uri, headers, &Payload::Empty).await?;
-        let fine = [StatusCode::OK, StatusCode::PARTIAL_CONTENT];
-        self.expect(answer, &fine, &format!("blob {digest} of {}", self.repository)).await
+        let response = self.send(&Method::GET, &uri, headers, &Payload::Empty).await?;
+        let accepted = [StatusCode::OK, StatusCode::PARTIAL_CONTENT];
+        self.expect_status(response, &accepted, &format!("blob {digest} of {}", self.repository)).await
     }
 
     /// The bytes of a small blob, checked.
     pub(crate) async fn small_blob(&self, digest: &Digest) -> Result<Bytes, RegistryError> {
-        let answer = self.blob(digest, 0).await?;
-        let body = self.read(answer, ANSWER_BYTES_MAX).await?;
+        let response = self.blob(digest, 0).await?;
+        let body = self.read_body(response, RESPONSE_BYTES_MAX).await?;
         let found = Digest::of(&body);
         if found == *digest { Ok(body) } else { Err(self.invalid(format!("{digest} is {found}"))) }
     }
@@ -192,28 +192,28 @@ impl Session {
     /// Whether the server has a blob.
     pub(crate) async fn has_blob(&self, digest: &Digest) -> Result<bool, RegistryError> {
         let uri = self.uri(&format!("blobs/{digest}"))?;
-        let answer = self.send(&Method::HEAD, &uri, HeaderMap::new(), &Payload::Empty).await?;
-        if answer.status() == StatusCode::NOT_FOUND {
+        let response = self.send(&Method::HEAD, &uri, HeaderMap::new(), &Payload::Empty).await?;
+        if response.status() == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        self.expect(answer, &[StatusCode::OK], "the blob").await.map(|_| true)
+        self.expect_status(response, &[StatusCode::OK], "the blob").await.map(|_| true)
     }
 
     /// Sends a blob.
     pub(crate) async fn upload(&self, digest: &Digest, payload: &Payload) -> Result<(), RegistryError> {
         let begin = self.uri("blobs/uploads/")?;
-        let answer = self.send(&Method::POST, &begin, HeaderMap::new(), &Payload::Empty).await?;
-        let answer = self.expect(answer, &[StatusCode::ACCEPTED], &self.repository).await?;
-        let location = answer.headers().get(LOCATION).and_then(|location| location.to_str().ok());
+        let response = self.send(&Method::POST, &begin, HeaderMap::new(), &Payload::Empty).await?;
+        let response = self.expect_status(response, &[StatusCode::ACCEPTED], &self.repository).await?;
+        let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
         let location = location.ok_or_else(|| self.invalid("it does not say where to send the blob"))?;
-        let mark = if location.contains('?') { '&' } else { '?' };
+        let separator = if location.contains('?') { '&' } else { '?' };
         let digest = utf8_percent_encode(&digest.to_string(), NON_ALPHANUMERIC).to_string();
-        let uri = resolve(&begin, &format!("{location}{mark}digest={digest}"));
+        let uri = resolve_location(&begin, &format!("{location}{separator}digest={digest}"));
         let uri = uri.map_err(|problem| self.invalid(problem))?;
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-        let answer = self.send(&Method::PUT, &uri, headers, payload).await?;
-        self.expect(answer, &[StatusCode::CREATED], &self.repository).await.map(drop)
+        let response = self.send(&Method::PUT, &uri, headers, payload).await?;
+        self.expect_status(response, &[StatusCode::CREATED], &self.repository).await.map(drop)
     }
 
     /// Puts a manifest under a tag or its digest.
@@ -228,8 +228,8 @@ impl Session {
         let media_type =
             HeaderValue::try_from(media_type).map_err(|error| self.invalid(error.to_string()))?;
         headers.insert(CONTENT_TYPE, media_type);
-        let answer = self.send(&Method::PUT, &uri, headers, &Payload::Bytes(body)).await?;
-        self.expect(answer, &[StatusCode::CREATED, StatusCode::OK], &self.repository).await.map(drop)
+        let response = self.send(&Method::PUT, &uri, headers, &Payload::Bytes(body)).await?;
+        self.expect_status(response, &[StatusCode::CREATED, StatusCode::OK], &self.repository).await.map(drop)
     }
 
     fn uri(&self, rest: &str) -> Result<Uri, RegistryError> {
@@ -247,30 +247,32 @@ impl Session {
         headers: HeaderMap,
         payload: &Payload,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let is_own = self.endpoint.base.parse::<Uri>().is_ok_and(|base| base.authority() == uri.authority());
-        let mut asked = false;
+        let is_same_host =
+            self.endpoint.base.parse::<Uri>().is_ok_and(|base| base.authority() == uri.authority());
+        let mut has_retried = false;
         loop {
             let mut headers = headers.clone();
-            if is_own {
+            if is_same_host {
                 headers.extend(self.endpoint.headers.clone());
                 if let Some(authorization) = self.authorization.lock().clone() {
                     headers.insert(AUTHORIZATION, authorization);
                 }
             }
-            let answer = self.http.send(method, uri, &headers, payload).await;
-            let answer = answer.map_err(|why| RegistryError::Unreachable { host: self.host(), why })?;
-            if answer.status() != StatusCode::UNAUTHORIZED || asked || !is_own {
-                return Ok(answer);
+            let response = self.http.send(method, uri, &headers, payload).await;
+            let response =
+                response.map_err(|reason| RegistryError::Unreachable { host: self.host(), reason })?;
+            if response.status() != StatusCode::UNAUTHORIZED || has_retried || !is_same_host {
+                return Ok(response);
             }
-            let Some(challenge) = Challenge::of(answer.headers()) else { return Ok(answer) };
-            let Some(authorization) = self.authorise(challenge).await? else { return Ok(answer) };
+            let Some(challenge) = Challenge::from_headers(response.headers()) else { return Ok(response) };
+            let Some(authorization) = self.authenticate(challenge).await? else { return Ok(response) };
             *self.authorization.lock() = Some(authorization);
-            asked = true;
+            has_retried = true;
         }
     }
 
     /// What answers a challenge; none where we have nothing to say.
-    async fn authorise(&self, challenge: Challenge) -> Result<Option<HeaderValue>, RegistryError> {
+    async fn authenticate(&self, challenge: Challenge) -> Result<Option<HeaderValue>, RegistryError> {
         let (realm, service) = match challenge {
             Challenge::Basic => return Ok(self.credentials.basic_header()),
             Challenge::Token { realm, service, .. } => (realm, service),
@@ -283,8 +285,8 @@ impl Session {
             if let Some(basic) = self.credentials.basic_header() {
                 headers.insert(AUTHORIZATION, basic);
             }
-            let mark = if realm.contains('?') { '&' } else { '?' };
-            (Method::GET, format!("{realm}{mark}{query}"), Payload::Empty)
+            let separator = if realm.contains('?') { '&' } else { '?' };
+            (Method::GET, format!("{realm}{separator}{query}"), Payload::Empty)
         } else {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
             let token = encode(&self.credentials.identity_token);
@@ -296,52 +298,52 @@ impl Session {
             return Err(self.invalid(format!("its token server is {realm:?}")));
         }
         let host = uri.host().unwrap_or_default().to_owned();
-        let answer = self.http.send(&method, &uri, &headers, &payload).await;
-        let answer = answer.map_err(|why| RegistryError::Unreachable { host, why })?;
-        if answer.status().is_client_error() {
-            return Err(self.unauthorized(answer).await);
+        let response = self.http.send(&method, &uri, &headers, &payload).await;
+        let response = response.map_err(|reason| RegistryError::Unreachable { host, reason })?;
+        if response.status().is_client_error() {
+            return Err(self.unauthorized(response).await);
         }
-        let answer = self.expect(answer, &[StatusCode::OK], "a token").await?;
-        let body = self.read(answer, ANSWER_BYTES_MAX).await?;
-        let token: Token =
+        let response = self.expect_status(response, &[StatusCode::OK], "a token").await?;
+        let body = self.read_body(response, RESPONSE_BYTES_MAX).await?;
+        let token: TokenResponse =
             serde_json::from_slice(&body).map_err(|_| self.invalid("its token server gives no token"))?;
         token.header().map(Some).ok_or_else(|| self.invalid("its token server gives no token"))
     }
 
     /// The answer if it has one of these codes, else what it says went wrong.
-    async fn expect(
+    async fn expect_status(
         &self,
-        answer: Response<Incoming>,
+        response: Response<Incoming>,
         codes: &[StatusCode],
         what: &str,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let code = answer.status();
+        let code = response.status();
         if codes.contains(&code) {
-            return Ok(answer);
+            return Ok(response);
         }
         let host = self.host();
         match code {
             StatusCode::NOT_FOUND => Err(RegistryError::NotFound { host, what: what.to_owned() }),
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(self.unauthorized(answer).await),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(self.unauthorized(response).await),
             _ => {
-                let why = self.complaint(answer).await;
-                Err(RegistryError::Refused { host, code: code.as_u16(), why })
+                let reason = self.error_message(response).await;
+                Err(RegistryError::Refused { host, code: code.as_u16(), reason })
             }
         }
     }
 
-    async fn unauthorized(&self, answer: Response<Incoming>) -> RegistryError {
-        let said = self.complaint(answer).await;
-        let why = if self.credentials.is_empty() {
-            format!("{said} (no credentials were given)")
+    async fn unauthorized(&self, response: Response<Incoming>) -> RegistryError {
+        let message = self.error_message(response).await;
+        let reason = if self.credentials.is_empty() {
+            format!("{message} (no credentials were given)")
         } else {
-            format!("{said} (with the credentials given)")
+            format!("{message} (with the credentials given)")
         };
-        RegistryError::Unauthorized { host: self.host(), repository: self.repository.clone(), why }
+        RegistryError::Unauthorized { host: self.host(), repository: self.repository.clone(), reason }
     }
 
     /// What the body of an error says.
-    async fn complaint(&self, answer: Response<Incoming>) -> String {
+    async fn error_message(&self, response: Response<Incoming>) -> String {
         #[derive(Deserialize)]
         struct Errors {
             errors: Vec<Complaint>,
@@ -353,8 +355,8 @@ impl Session {
             #[serde(default)]
             message: String,
         }
-        let reason = answer.status().canonical_reason().unwrap_or("an error").to_owned();
-        let Ok(body) = self.read(answer, ANSWER_BYTES_MAX).await else { return reason };
+        let reason = response.status().canonical_reason().unwrap_or("an error").to_owned();
+        let Ok(body) = self.read_body(response, RESPONSE_BYTES_MAX).await else { return reason };
         match serde_json::from_slice::<Errors>(&body) {
             Ok(Errors { errors }) if !errors.is_empty() => {
                 let each = errors.iter().take(3).map(|error| match error.message.as_str() {
@@ -367,17 +369,19 @@ impl Session {
         }
     }
 
-    async fn read(&self, answer: Response<Incoming>, max: usize) -> Result<Bytes, RegistryError> {
-        let reading = Limited::new(answer.into_body(), max).collect();
+    async fn read_body(&self, response: Response<Incoming>, max: usize) -> Result<Bytes, RegistryError> {
+        let reading = Limited::new(response.into_body(), max).collect();
         match tokio::time::timeout(DOCUMENT_TIMEOUT, reading).await {
             Ok(Ok(body)) => Ok(body.to_bytes()),
             Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
                 Err(self.invalid(format!("it is longer than {max} bytes")))
             }
-            Ok(Err(error)) => Err(RegistryError::Unreachable { host: self.host(), why: error.to_string() }),
+            Ok(Err(error)) => {
+                Err(RegistryError::Unreachable { host: self.host(), reason: error.to_string() })
+            }
             Err(_) => {
-                let why = format!("an answer took longer than {} s", DOCUMENT_TIMEOUT.as_secs());
-                Err(RegistryError::Unreachable { host: self.host(), why })
+                let reason = format!("an answer took longer than {} s", DOCUMENT_TIMEOUT.as_secs());
+                Err(RegistryError::Unreachable { host: self.host(), reason })
             }
         }
     }
@@ -388,8 +392,8 @@ impl Session {
 }
 
 /// The digest of its content that an answer names.
-fn content_digest(answer: &Response<Incoming>) -> Option<Digest> {
-    answer.headers().get("docker-content-digest")?.to_str().ok()?.parse().ok()
+fn content_digest(response: &Response<Incoming>) -> Option<Digest> {
+    response.headers().get("docker-content-digest")?.to_str().ok()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -25,14 +25,14 @@ use crate::{Credentials, PullError, Puller, Store};
 const MODULE: &[u8] = b"\0asm\x01\0\0\0\0\x09\x01xsection";
 
 type Body = BoxBody<Bytes, std::io::Error>;
-type Answer = Response<Body>;
-type Seen = Arc<Mutex<Vec<String>>>;
+type TestResponse = Response<Body>;
+type RequestLog = Arc<Mutex<Vec<String>>>;
 
 fn body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
-fn status(code: StatusCode) -> Answer {
+fn status(code: StatusCode) -> TestResponse {
     let mut answer = Response::new(body(""));
     *answer.status_mut() = code;
     answer
@@ -40,7 +40,7 @@ fn status(code: StatusCode) -> Answer {
 
 /// A registry with one image, whose answers `odd` may replace. Gives its address, and notes what was
 /// asked for, by whom, and from where on.
-async fn serve(odd: fn(&str, &Request<Incoming>) -> Option<Answer>) -> (String, Seen) {
+async fn serve(intercept: fn(&str, &Request<Incoming>) -> Option<TestResponse>) -> (String, RequestLog) {
     let parts = OciImage::of_module(Bytes::from_static(MODULE));
     let mut files = HashMap::from([("/v2/app/manifests/v1".to_owned(), parts.manifest)]);
     for (digest, payload) in parts.blobs {
@@ -50,7 +50,7 @@ async fn serve(odd: fn(&str, &Request<Incoming>) -> Option<Answer>) -> (String, 
     let files = Arc::new(files);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let host = format!("127.0.0.1:{}", listener.local_addr().unwrap().port());
-    let seen = Seen::default();
+    let seen = RequestLog::default();
     let (own, noted) = (host.clone(), seen.clone());
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -60,7 +60,7 @@ async fn serve(odd: fn(&str, &Request<Incoming>) -> Option<Answer>) -> (String, 
                 let (user, range) = (header(AUTHORIZATION), header(RANGE));
                 noted.lock().push(format!("{} {user} {range}", request.uri()));
                 let found = files.get(request.uri().path()).cloned();
-                let answer = odd(&own, &request).unwrap_or_else(|| match found {
+                let answer = intercept(&own, &request).unwrap_or_else(|| match found {
                     Some(bytes) => Response::new(body(bytes)),
                     None => status(StatusCode::NOT_FOUND),
                 });

@@ -17,7 +17,7 @@ use super::{ImageInfo, Inner, Loaded, OpenError, ReadError, Store};
 use crate::disk::{self, DiskError};
 use crate::index::Entry;
 use crate::oci::{Platform, RunConfig};
-use crate::unpack::link;
+use crate::unpack::link_or_copy;
 use crate::{Digest, Reference};
 
 /// A module of an image.
@@ -105,7 +105,7 @@ pub(crate) struct NewImage {
 pub(crate) enum CommitError {
     /// What was there when the pull began has been removed meanwhile: begin again.
     #[error("{0} was removed meanwhile")]
-    Blob(Digest),
+    MissingBlob(Digest),
     #[error(transparent)]
     Open(#[from] OpenError),
 }
@@ -145,10 +145,10 @@ impl Store {
             let builtin = builtins.values().find(|builtin| builtin.digest == *id);
             let cmd = builtin.iter().flat_map(|builtin| builtin.cmd).map(|word| (*word).to_owned()).collect();
             let run = RunConfig { cmd, ..RunConfig::default() };
-            let beside = builtin.and_then(|builtin| builtin.beside);
-            let beside = beside.map(|(path, digest)| Module { path: path.to_owned(), digest });
+            let companion = builtin.and_then(|builtin| builtin.companion);
+            let companion = companion.map(|(path, digest)| Module { path: path.to_owned(), digest });
             let modules =
-                std::iter::once(Module { path: String::new(), digest: *id }).chain(beside).collect();
+                std::iter::once(Module { path: String::new(), digest: *id }).chain(companion).collect();
             return Ok(Image { id: *id, modules, run, platform: Platform::default(), root: None });
         }
         let dir = self.inner.existing_dir().ok_or(ReadError::Absent(*id))?;
@@ -168,7 +168,7 @@ impl Store {
     }
 
     /// The directory for what is being fetched.
-    pub(crate) fn ingest(&self) -> Result<PathBuf, DiskError> {
+    pub(crate) fn ingest_dir(&self) -> Result<PathBuf, DiskError> {
         let dir = self.inner.content_dir()?.join("ingest");
         disk::create_dir(&dir)?;
         Ok(dir)
@@ -188,12 +188,12 @@ impl Store {
         for (digest, path) in &staged {
             let target = blob_path(&dir, digest);
             if !target.exists() {
-                link(path, &target).map_err(DiskError::new("write", &target))?;
+                link_or_copy(path, &target).map_err(DiskError::new("write", &target))?;
             }
         }
         let needed = record.blobs.iter().chain(record.modules.iter().map(|module| &module.digest));
         if let Some(missing) = needed.chain([&id]).find(|digest| !blob_path(&dir, digest).exists()) {
-            return Err(CommitError::Blob(*missing));
+            return Err(CommitError::MissingBlob(*missing));
         }
         if let Some(root) = root {
             let target = root_path(&dir, &id);
@@ -220,7 +220,7 @@ impl Store {
         for old in replaced {
             self.inner.release(&mut loaded, &old)?;
         }
-        self.by_digest(&loaded.images, id).ok_or(CommitError::Blob(id))
+        self.by_digest(&loaded.images, id).ok_or(CommitError::MissingBlob(id))
     }
 }
 

@@ -10,22 +10,22 @@ use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 const GZIP: &[u8] = &[0x1f, 0x8b];
 const ZSTD: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 /// Skippable frames of zstd begin with this, the first byte's low half aside.
-const ZSTD_SKIPPED: &[u8] = &[0x2a, 0x4d, 0x18];
+const ZSTD_SKIPPABLE: &[u8] = &[0x2a, 0x4d, 0x18];
 /// Bytes that are decoded at a time.
-const PIECE_BYTES: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// The bytes of `source` as they were before they were compressed, by gzip, zstd or not at all.
 ///
 /// # Errors
 /// When `source` cannot be read.
-pub(crate) fn reader<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut source = BufReader::with_capacity(PIECE_BYTES, source);
-    let begin = source.fill_buf()?;
-    if begin.starts_with(GZIP) {
+pub(crate) fn decompress<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let mut source = BufReader::with_capacity(CHUNK_BYTES, source);
+    let magic = source.fill_buf()?;
+    if magic.starts_with(GZIP) {
         return Ok(Box::new(MultiGzDecoder::new(source)));
     }
-    if begin.starts_with(ZSTD) || begin.get(1..4) == Some(ZSTD_SKIPPED) {
-        return Ok(Box::new(Zstd { source, decoder: FrameDecoder::new(), between: true }));
+    if magic.starts_with(ZSTD) || magic.get(1..4) == Some(ZSTD_SKIPPABLE) {
+        return Ok(Box::new(Zstd { source, decoder: FrameDecoder::new(), at_frame_start: true }));
     }
     Ok(Box::new(source))
 }
@@ -35,7 +35,7 @@ struct Zstd<R> {
     source: BufReader<R>,
     decoder: FrameDecoder,
     /// Whether the next bytes begin a frame.
-    between: bool,
+    at_frame_start: bool,
 }
 
 impl<R: Read> Zstd<R> {
@@ -67,21 +67,21 @@ impl<R: Read> Read for Zstd<R> {
             return Ok(0);
         }
         loop {
-            if self.between {
+            if self.at_frame_start {
                 if !self.next_frame()? {
                     return Ok(0);
                 }
-                self.between = false;
+                self.at_frame_start = false;
             }
             if self.decoder.can_collect() > 0 {
                 return self.decoder.read(buffer);
             }
             if self.decoder.is_finished() {
-                self.between = true;
+                self.at_frame_start = true;
                 continue;
             }
-            let piece = BlockDecodingStrategy::UptoBytes(PIECE_BYTES);
-            let decoded = self.decoder.decode_blocks(&mut self.source, piece);
+            let strategy = BlockDecodingStrategy::UptoBytes(CHUNK_BYTES);
+            let decoded = self.decoder.decode_blocks(&mut self.source, strategy);
             decoded.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
         }
     }
@@ -94,7 +94,7 @@ mod tests {
 
     fn unpacked(bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
-        reader(bytes)?.read_to_end(&mut out)?;
+        decompress(bytes)?.read_to_end(&mut out)?;
         Ok(out)
     }
 

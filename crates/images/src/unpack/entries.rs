@@ -36,9 +36,9 @@ struct Extension {
 }
 
 /// Hands every member to `each`, with its content.
-pub(crate) fn each(
+pub(crate) fn for_each_member(
     source: impl Read,
-    mut each: impl FnMut(Member, &mut dyn Read) -> Result<(), UnpackError>,
+    mut visit: impl FnMut(Member, &mut dyn Read) -> Result<(), UnpackError>,
 ) -> Result<(), UnpackError> {
     let mut archive = Archive::new(source);
     let mut extension = Extension::default();
@@ -46,9 +46,9 @@ pub(crate) fn each(
         let mut entry = entry.map_err(damaged)?;
         let kind = entry.header().entry_type();
         match kind {
-            EntryType::GNULongName => extension.name = Some(text(&mut entry)?),
-            EntryType::GNULongLink => extension.link = Some(text(&mut entry)?),
-            EntryType::XHeader => extension.read_pax(&bounded(&mut entry)?)?,
+            EntryType::GNULongName => extension.name = Some(read_name(&mut entry)?),
+            EntryType::GNULongLink => extension.link = Some(read_name(&mut entry)?),
+            EntryType::XHeader => extension.read_pax(&read_bounded(&mut entry)?)?,
             EntryType::XGlobalHeader => {}
             _ => {
                 let Extension { name, link, size } = std::mem::take(&mut extension);
@@ -63,7 +63,7 @@ pub(crate) fn each(
                     kind,
                     mode: header.mode().unwrap_or(MODE_DEFAULT) & MODE_BITS,
                 };
-                each(member, &mut entry)?;
+                visit(member, &mut entry)?;
             }
         }
     }
@@ -75,17 +75,17 @@ fn link_of(header: &Header) -> Option<Vec<u8>> {
 }
 
 fn damaged(error: io::Error) -> UnpackError {
-    UnpackError::of_reading(error)
+    UnpackError::from_read_error(error)
 }
 
 /// A name that ends at its first zero byte.
-fn text(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
-    let mut text = bounded(entry)?;
+fn read_name(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
+    let mut text = read_bounded(entry)?;
     text.truncate(text.iter().position(|b| *b == 0).unwrap_or(text.len()));
     Ok(text)
 }
 
-fn bounded(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
+fn read_bounded(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
     let mut bytes = Vec::new();
     entry.take(EXTENSION_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(damaged)?;
     if bytes.len() as u64 > EXTENSION_BYTES_MAX {

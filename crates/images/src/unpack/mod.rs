@@ -21,9 +21,9 @@ use tar::EntryType;
 use crate::digest::Hasher;
 use crate::{Digest, DiskError};
 
-pub(crate) use compression::reader;
-pub(crate) use entries::each;
-pub(crate) use tree::Problem;
+pub(crate) use compression::decompress;
+pub(crate) use entries::for_each_member;
+pub(crate) use tree::PathError;
 use tree::{Tree, TreeEntry};
 
 /// Largest module that the store takes, in bytes: compiling takes tens of times as much
@@ -34,15 +34,15 @@ const WHITEOUT: &[u8] = b".wh.";
 /// What takes away everything that lower layers have in its directory.
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// How every module and component begins.
-const WASM: &[u8] = b"\0asm";
+const WASM_MAGIC: &[u8] = b"\0asm";
 /// Characters of a foreign text that an error repeats.
 const QUOTE_CHARS_MAX: usize = 200;
 /// What this process, to which an image's files belong on the disk, must be able to do with a file of any mode, and with a
 /// directory. Others do not get as far: the store's directory is closed to them.
-const OWN_FILE: u32 = 0o400;
-const OWN_DIRECTORY: u32 = 0o700;
+const OWNER_FILE_BITS: u32 = 0o400;
+const OWNER_DIRECTORY_BITS: u32 = 0o700;
 /// Bytes that are copied at a time.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// How much an image may unpack to; more is an error.
 #[derive(Debug, Clone, Copy)]
@@ -88,7 +88,7 @@ pub enum UnpackError {
 
 impl UnpackError {
     /// An error that came while reading a layer: its own, or that of the [`Meter`].
-    fn of_reading(error: io::Error) -> Self {
+    fn from_read_error(error: io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<Exceeded>()) {
             Some(Exceeded(max)) => Self::TooLarge { max: *max, unit: "bytes" },
             // It may quote the archive, which may be anything: terminals get no control characters.
@@ -133,19 +133,19 @@ impl Unpacker {
     }
 
     /// Lays a layer on those before it; the digest of its tar file.
-    pub(crate) fn layer(&mut self, source: impl Read) -> Result<Digest, UnpackError> {
+    pub(crate) fn apply_layer(&mut self, source: impl Read) -> Result<Digest, UnpackError> {
         self.tree.next_layer();
-        let tar = reader(source).map_err(UnpackError::of_reading)?;
+        let tar = decompress(source).map_err(UnpackError::from_read_error)?;
         let max = self.limits.bytes;
         let mut meter = Meter { source: tar, hasher: Hasher::default(), read: self.bytes, max };
-        entries::each(&mut meter, |member, content| self.member(&member, content))?;
+        entries::for_each_member(&mut meter, |member, content| self.apply_member(&member, content))?;
         // What stands behind the last member belongs to the digest.
-        io::copy(&mut meter, &mut io::sink()).map_err(UnpackError::of_reading)?;
+        io::copy(&mut meter, &mut io::sink()).map_err(UnpackError::from_read_error)?;
         self.bytes = meter.read;
         Ok(meter.hasher.finish())
     }
 
-    fn member(&mut self, member: &entries::Member, content: &mut dyn Read) -> Result<(), UnpackError> {
+    fn apply_member(&mut self, member: &entries::Member, content: &mut dyn Read) -> Result<(), UnpackError> {
         self.members += 1;
         if self.members > self.limits.members {
             return Err(UnpackError::TooLarge { max: self.limits.members as u64, unit: "files" });
@@ -157,14 +157,14 @@ impl Unpacker {
             None => (&b""[..], name),
         };
         let done = if last == OPAQUE {
-            self.tree.white_out_content(parent)
+            self.tree.white_out_opaque(parent)
         } else if let Some(hidden) = last.strip_prefix(WHITEOUT) {
             // Two of these begin the notes of an old union file system.
             if hidden.starts_with(WHITEOUT) {
                 return Ok(());
             }
             if matches!(hidden, b"" | b"." | b"..") {
-                Err(Problem::Outside)
+                Err(PathError::EscapesRoot)
             } else {
                 self.tree.white_out(&[parent, hidden].join(&b'/'))
             }
@@ -174,16 +174,17 @@ impl Unpacker {
             match member.kind {
                 _ if is_directory => self.tree.put(name, TreeEntry::Directory(member.mode)),
                 EntryType::Symlink => self.tree.put(name, TreeEntry::Link(member.link.clone())),
-                EntryType::Link => self.tree.put_again(name, &member.link),
+                EntryType::Link => self.tree.hard_link(name, &member.link),
                 EntryType::Regular | EntryType::Continuous => {
-                    let content = self.keep(content, member.mode)?;
+                    let content = self.stage_content(content, member.mode)?;
                     self.tree.put(name, TreeEntry::File(content))
                 }
                 // Devices and pipes: a guest has no use for them.
                 EntryType::Char | EntryType::Block | EntryType::Fifo => Ok(()),
                 other => {
-                    let what = format!("it holds a file of the unknown type {:?}", other.as_byte() as char);
-                    return Err(UnpackError::Archive(what));
+                    let message =
+                        format!("it holds a file of the unknown type {:?}", other.as_byte() as char);
+                    return Err(UnpackError::Archive(message));
                 }
             }
         };
@@ -194,36 +195,36 @@ impl Unpacker {
     }
 
     /// Writes a file's content aside; its number.
-    fn keep(&mut self, content: &mut dyn Read, mode: u32) -> Result<usize, UnpackError> {
-        let number = self.contents.len();
-        let path = self.content(number);
+    fn stage_content(&mut self, content: &mut dyn Read, mode: u32) -> Result<usize, UnpackError> {
+        let index = self.contents.len();
+        let path = self.content_path(index);
         let mut file = OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(&path)
             .map_err(DiskError::new("write", &path))?;
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut chunk = vec![0; CHUNK_BYTES];
         let (mut hasher, mut size) = (None, 0);
         loop {
-            let length = fill(content, &mut piece).map_err(UnpackError::of_reading)?;
-            if size == 0 && piece[..length].starts_with(WASM) {
+            let length = read_full(content, &mut chunk).map_err(UnpackError::from_read_error)?;
+            if size == 0 && chunk[..length].starts_with(WASM_MAGIC) {
                 hasher = Some(Hasher::default());
             }
             if length == 0 {
                 break;
             }
             if let Some(hasher) = &mut hasher {
-                hasher.update(&piece[..length]);
+                hasher.update(&chunk[..length]);
             }
-            file.write_all(&piece[..length]).map_err(DiskError::new("write", &path))?;
+            file.write_all(&chunk[..length]).map_err(DiskError::new("write", &path))?;
             size += length;
         }
-        file.set_permissions(Permissions::from_mode(mode | OWN_FILE))
+        file.set_permissions(Permissions::from_mode(mode | OWNER_FILE_BITS))
             .map_err(DiskError::new("write", &path))?;
         // One that is too large to run is a file like others.
         self.contents.push(hasher.filter(|_| size <= MODULE_BYTES_MAX).map(Hasher::finish));
-        Ok(number)
+        Ok(index)
     }
 
     /// Writes everything into `root`, which must not exist; the modules among it. The contents are
@@ -236,26 +237,26 @@ impl Unpacker {
             let written = match node {
                 // Not by its maker, who would take the umask away.
                 TreeEntry::Directory(mode) => fs::create_dir(&target).and_then(|()| {
-                    fs::set_permissions(&target, Permissions::from_mode(mode | OWN_DIRECTORY))
+                    fs::set_permissions(&target, Permissions::from_mode(mode | OWNER_DIRECTORY_BITS))
                 }),
-                TreeEntry::File(number) => link(&self.content(*number), &target),
-                TreeEntry::Link(to) => symlink(OsStr::from_bytes(&tree::confined(path, to)), &target),
+                TreeEntry::File(index) => link_or_copy(&self.content_path(*index), &target),
+                TreeEntry::Link(to) => symlink(OsStr::from_bytes(&tree::confine_target(path, to)), &target),
             };
             written.map_err(DiskError::new("write", &target))?;
-            let leads_to =
+            let resolved =
                 if matches!(node, TreeEntry::Link(_)) { self.tree.follow(path) } else { Some(node) };
-            if let Some(TreeEntry::File(number)) = leads_to
-                && let (Some(digest), Ok(path)) = (self.contents[*number], std::str::from_utf8(path))
+            if let Some(TreeEntry::File(index)) = resolved
+                && let (Some(digest), Ok(path)) = (self.contents[*index], std::str::from_utf8(path))
             {
-                let content = self.content(*number);
+                let content = self.content_path(*index);
                 found.push(FoundModule { path: format!("/{path}"), digest, content });
             }
         }
         Ok(found)
     }
 
-    fn content(&self, number: usize) -> PathBuf {
-        self.scratch.join(number.to_string())
+    fn content_path(&self, index: usize) -> PathBuf {
+        self.scratch.join(index.to_string())
     }
 }
 
@@ -268,7 +269,7 @@ impl Drop for Unpacker {
 }
 
 /// Another name of a file, or a copy where the file system has no such names.
-pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     match fs::hard_link(from, to) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {
             Err(error)
@@ -283,7 +284,7 @@ fn make_dir(path: &Path) -> Result<(), DiskError> {
 }
 
 /// Reads until `buffer` is full or nothing is left.
-fn fill(source: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
+fn read_full(source: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut length = 0;
     while length < buffer.len() {
         match source.read(&mut buffer[length..]) {
@@ -321,13 +322,13 @@ impl<R: Read> Read for Meter<R> {
 pub(crate) fn write_hashed(content: &mut dyn Read, path: &Path) -> Result<Digest, UnpackError> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let mut file = file.map_err(DiskError::new("write", path))?;
-    let (mut hasher, mut piece) = (Hasher::default(), vec![0; PIECE_BYTES]);
+    let (mut hasher, mut chunk) = (Hasher::default(), vec![0; CHUNK_BYTES]);
     loop {
-        match fill(content, &mut piece).map_err(UnpackError::of_reading)? {
+        match read_full(content, &mut chunk).map_err(UnpackError::from_read_error)? {
             0 => return Ok(hasher.finish()),
             length => {
-                hasher.update(&piece[..length]);
-                file.write_all(&piece[..length]).map_err(DiskError::new("write", path))?;
+                hasher.update(&chunk[..length]);
+                file.write_all(&chunk[..length]).map_err(DiskError::new("write", path))?;
             }
         }
     }

@@ -41,7 +41,7 @@ fn unpack(layers: &[Vec<u8>], root: &Path) -> Result<Vec<(String, Digest)>, Unpa
     let limits = Limits { bytes: 1 << 20, members: 20 };
     let mut unpacker = Unpacker::new(root.with_extension("scratch"), limits)?;
     for layer in layers {
-        assert_eq!(unpacker.layer(layer.as_slice())?, Digest::of(layer));
+        assert_eq!(unpacker.apply_layer(layer.as_slice())?, Digest::of(layer));
     }
     Ok(unpacker.write(root)?.into_iter().map(|found| (found.path, found.digest)).collect())
 }

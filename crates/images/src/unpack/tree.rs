@@ -21,13 +21,13 @@ const DIRECTORY_MODE: u32 = 0o755;
 
 /// What a name cannot be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Problem {
+pub(crate) enum PathError {
     #[error("it leads out of the image")]
-    Outside,
+    EscapesRoot,
     #[error("a file is in the place of one of its directories")]
     NotADirectory,
     #[error("it leads through too many links")]
-    Links,
+    TooManyLinks,
     #[error("it is longer or deeper than any file system allows")]
     TooLong,
     #[error("it links to a file that the image does not have")]
@@ -78,11 +78,11 @@ impl Tree {
     }
 
     /// Puts something at `name`, in place of what was there. A directory keeps what is in it.
-    pub(super) fn put(&mut self, name: &[u8], node: TreeEntry) -> Result<(), Problem> {
-        let path = self.locate(name)?;
+    pub(super) fn put(&mut self, name: &[u8], node: TreeEntry) -> Result<(), PathError> {
+        let path = self.resolve(name)?;
         if path.is_empty() {
             // The root itself, which is always there.
-            return if node.is_directory() { Ok(()) } else { Err(Problem::NotADirectory) };
+            return if node.is_directory() { Ok(()) } else { Err(PathError::NotADirectory) };
         }
         self.make_parents(&path);
         if !node.is_directory() {
@@ -94,26 +94,26 @@ impl Tree {
     }
 
     /// Makes `name` another name of the file at `target`.
-    pub(super) fn put_again(&mut self, name: &[u8], target: &[u8]) -> Result<(), Problem> {
-        let target = self.locate(target)?;
+    pub(super) fn hard_link(&mut self, name: &[u8], target: &[u8]) -> Result<(), PathError> {
+        let target = self.resolve(target)?;
         let node = self.entries.get(&target).map(|entry| entry.node.clone());
         match node {
-            Some(TreeEntry::Directory(_)) | None => Err(Problem::NoTarget),
+            Some(TreeEntry::Directory(_)) | None => Err(PathError::NoTarget),
             Some(node) => self.put(name, node),
         }
     }
 
     /// Takes away what lower layers have at `name` and below.
-    pub(super) fn white_out(&mut self, name: &[u8]) -> Result<(), Problem> {
-        let path = self.locate(name)?;
+    pub(super) fn white_out(&mut self, name: &[u8]) -> Result<(), PathError> {
+        let path = self.resolve(name)?;
         self.remove_below(&path, self.layer);
         self.remove_if_empty(&path, self.layer);
         Ok(())
     }
 
     /// Takes away what lower layers have in the directory `name`.
-    pub(super) fn white_out_content(&mut self, name: &[u8]) -> Result<(), Problem> {
-        let path = self.locate(name)?;
+    pub(super) fn white_out_opaque(&mut self, name: &[u8]) -> Result<(), PathError> {
+        let path = self.resolve(name)?;
         self.remove_below(&path, self.layer);
         Ok(())
     }
@@ -125,50 +125,50 @@ impl Tree {
     }
 
     /// The path that `name` means: links on the way to it are followed, one at its end is not.
-    fn locate(&self, name: &[u8]) -> Result<Vec<u8>, Problem> {
+    fn resolve(&self, name: &[u8]) -> Result<Vec<u8>, PathError> {
         let mut parts = split(name)?;
         if parts.iter().any(|part| part == b"..") {
-            return Err(Problem::Outside);
+            return Err(PathError::EscapesRoot);
         }
         let Some(last) = parts.pop_back() else { return Ok(Vec::new()) };
         let parent = self.walk(parts)?;
         if matches!(self.entries.get(&parent).map(|entry| &entry.node), Some(TreeEntry::File(_))) {
-            return Err(Problem::NotADirectory);
+            return Err(PathError::NotADirectory);
         }
         if parent.split(|b| *b == b'/').count() > DEPTH_MAX {
-            return Err(Problem::TooLong);
+            return Err(PathError::TooLong);
         }
         let path = joined(&parent, &last);
-        if path.len() > PATH_BYTES_MAX { Err(Problem::TooLong) } else { Ok(path) }
+        if path.len() > PATH_BYTES_MAX { Err(PathError::TooLong) } else { Ok(path) }
     }
 
-    fn walk(&self, parts: VecDeque<Vec<u8>>) -> Result<Vec<u8>, Problem> {
-        let (mut at, mut rest, mut links) = (Vec::new(), parts, 0);
+    fn walk(&self, parts: VecDeque<Vec<u8>>) -> Result<Vec<u8>, PathError> {
+        let (mut current, mut rest, mut links) = (Vec::new(), parts, 0);
         while let Some(part) = rest.pop_front() {
             if part == b".." {
                 // As in a container: above the root is the root.
-                at.truncate(at.iter().rposition(|b| *b == b'/').unwrap_or(0));
+                current.truncate(current.iter().rposition(|b| *b == b'/').unwrap_or(0));
                 continue;
             }
-            let next = joined(&at, &part);
+            let next = joined(&current, &part);
             match self.entries.get(&next).map(|entry| &entry.node) {
                 Some(TreeEntry::Link(target)) => {
                     links += 1;
                     if links > LINKS_MAX {
-                        return Err(Problem::Links);
+                        return Err(PathError::TooManyLinks);
                     }
                     if target.starts_with(b"/") {
-                        at.clear();
+                        current.clear();
                     }
                     for part in split(target)?.into_iter().rev() {
                         rest.push_front(part);
                     }
                 }
-                Some(TreeEntry::File(_)) if !rest.is_empty() => return Err(Problem::NotADirectory),
-                _ => at = next,
+                Some(TreeEntry::File(_)) if !rest.is_empty() => return Err(PathError::NotADirectory),
+                _ => current = next,
             }
         }
-        Ok(at)
+        Ok(current)
     }
 
     fn make_parents(&mut self, path: &[u8]) {
@@ -185,7 +185,7 @@ impl Tree {
 
     /// Removes what is below `path` and older than `layer`; the root's path is empty.
     fn remove_below(&mut self, path: &[u8], layer: usize) {
-        let below: Vec<Vec<u8>> = self.below(path).map(<[u8]>::to_vec).collect();
+        let below: Vec<Vec<u8>> = self.descendants(path).map(<[u8]>::to_vec).collect();
         // What is in a directory goes before it.
         for path in below.iter().rev() {
             self.remove_if_empty(path, layer);
@@ -196,12 +196,12 @@ impl Tree {
     /// something.
     fn remove_if_empty(&mut self, path: &[u8], layer: usize) {
         let is_old = self.entries.get(path).is_some_and(|entry| entry.layer < layer);
-        if is_old && self.below(path).next().is_none() {
+        if is_old && self.descendants(path).next().is_none() {
             self.entries.remove(path);
         }
     }
 
-    fn below(&self, path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    fn descendants(&self, path: &[u8]) -> impl Iterator<Item = &[u8]> {
         let start = if path.is_empty() { Vec::new() } else { joined(path, b"") };
         let paths = self.entries.range(start.clone()..).map(|(path, _)| path.as_slice());
         paths.take_while(move |path| path.starts_with(&start))
@@ -210,32 +210,32 @@ impl Tree {
 
 /// A link's target, written so that it means within any directory what it meant in the image:
 /// relative, and never above the root. One that is so already stays as it is.
-pub(super) fn confined(path: &[u8], target: &[u8]) -> Vec<u8> {
+pub(super) fn confine_target(path: &[u8], target: &[u8]) -> Vec<u8> {
     let depth = path.iter().filter(|b| **b == b'/').count();
-    let mut leaves = target.starts_with(b"/");
-    let (mut up, mut parts): (usize, Vec<&[u8]>) = (if leaves { depth } else { 0 }, Vec::new());
+    let mut escapes = target.starts_with(b"/");
+    let (mut up, mut parts): (usize, Vec<&[u8]>) = (if escapes { depth } else { 0 }, Vec::new());
     for part in target.split(|b| *b == b'/').filter(|part| !part.is_empty() && *part != b".") {
         match part {
             b".." if parts.pop().is_some() => {}
             b".." if up < depth => up += 1,
-            b".." => leaves = true,
+            b".." => escapes = true,
             part => parts.push(part),
         }
     }
-    if !leaves && !target.is_empty() {
+    if !escapes && !target.is_empty() {
         return target.to_vec();
     }
     let all: Vec<&[u8]> = std::iter::repeat_n(&b".."[..], up).chain(parts).collect();
     if all.is_empty() { b".".to_vec() } else { all.join(&b'/') }
 }
 
-fn split(name: &[u8]) -> Result<VecDeque<Vec<u8>>, Problem> {
+fn split(name: &[u8]) -> Result<VecDeque<Vec<u8>>, PathError> {
     if name.len() > PATH_BYTES_MAX || name.contains(&0) {
-        return Err(Problem::TooLong);
+        return Err(PathError::TooLong);
     }
     let parts = name.split(|b| *b == b'/').filter(|part| !part.is_empty() && *part != b".");
     let parts: VecDeque<Vec<u8>> = parts.map(<[u8]>::to_vec).collect();
-    if parts.iter().any(|part| part.len() > NAME_BYTES_MAX) { Err(Problem::TooLong) } else { Ok(parts) }
+    if parts.iter().any(|part| part.len() > NAME_BYTES_MAX) { Err(PathError::TooLong) } else { Ok(parts) }
 }
 
 fn joined(parent: &[u8], name: &[u8]) -> Vec<u8> {
@@ -254,19 +254,19 @@ mod tests {
     fn names_stay_inside() {
         let mut tree = Tree::default();
         for name in ["../x", "a/../../x", "/..", "a/.."] {
-            assert_eq!(tree.put(name.as_bytes(), TreeEntry::File(0)), Err(Problem::Outside), "{name}");
+            assert_eq!(tree.put(name.as_bytes(), TreeEntry::File(0)), Err(PathError::EscapesRoot), "{name}");
         }
         tree.put(b"/etc/./x/", TreeEntry::File(0)).unwrap();
         tree.put(b"out", TreeEntry::Link(b"/../../etc".to_vec())).unwrap();
         tree.put(b"out/y", TreeEntry::File(1)).unwrap();
         assert_eq!(shown(&tree), ["etc", "etc/x", "etc/y", "out"]);
         tree.put(b"loop", TreeEntry::Link(b"loop".to_vec())).unwrap();
-        assert_eq!(tree.put(b"loop/x", TreeEntry::File(0)), Err(Problem::Links));
-        assert_eq!(tree.put(b"etc/x/y", TreeEntry::File(0)), Err(Problem::NotADirectory));
-        assert_eq!(tree.put_again(b"h", b"nowhere"), Err(Problem::NoTarget));
-        tree.put_again(b"h", b"out/x").unwrap();
+        assert_eq!(tree.put(b"loop/x", TreeEntry::File(0)), Err(PathError::TooManyLinks));
+        assert_eq!(tree.put(b"etc/x/y", TreeEntry::File(0)), Err(PathError::NotADirectory));
+        assert_eq!(tree.hard_link(b"h", b"nowhere"), Err(PathError::NoTarget));
+        tree.hard_link(b"h", b"out/x").unwrap();
         assert_eq!(tree.follow(b"h"), Some(&TreeEntry::File(0)));
-        assert_eq!(tree.put(&b"a/".repeat(200), TreeEntry::Directory(0o755)), Err(Problem::TooLong));
+        assert_eq!(tree.put(&b"a/".repeat(200), TreeEntry::Directory(0o755)), Err(PathError::TooLong));
     }
 
     #[test]
@@ -278,14 +278,14 @@ mod tests {
         tree.next_layer();
         tree.put(b"b/new", TreeEntry::File(1)).unwrap();
         tree.white_out(b"a/1").unwrap();
-        tree.white_out_content(b"b").unwrap();
+        tree.white_out_opaque(b"b").unwrap();
         assert_eq!(shown(&tree), ["a", "a/2", "b", "b/new", "bb"]);
         tree.next_layer();
         tree.put(b"a", TreeEntry::File(2)).unwrap();
         tree.white_out(b"b").unwrap();
         assert_eq!(shown(&tree), ["a", "bb"]);
         tree.next_layer();
-        tree.white_out_content(b"").unwrap();
+        tree.white_out_opaque(b"").unwrap();
         assert_eq!(shown(&tree), Vec::<String>::new());
     }
 
@@ -300,7 +300,7 @@ mod tests {
             ("a/b/c", "x/../../../..", "../.."),
             ("a", "../../x", "x"),
         ] {
-            let found = confined(path.as_bytes(), target.as_bytes());
+            let found = confine_target(path.as_bytes(), target.as_bytes());
             assert_eq!(String::from_utf8_lossy(&found), written, "{path} -> {target}");
         }
     }

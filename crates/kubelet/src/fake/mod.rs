@@ -41,7 +41,7 @@ const HEARTBEAT_NEIGHBOURS: u16 = 125;
 /// The time between two batches: together they are a Lease's period.
 const HEARTBEAT_STEP: Duration = Duration::from_millis(250);
 /// Pod workers of all nodes that may be about to begin; see [`FakeNode::give_way`].
-const TURNS: usize = 2;
+const THROTTLE_PERMITS: usize = 2;
 
 /// Makes the kubelets of a cluster's fake nodes.
 pub struct FakeNodes {
@@ -53,8 +53,8 @@ pub struct FakeNodes {
     informers: Informers,
     recorder: Recorder,
     network: Channel,
-    begun: Instant,
-    turns: Arc<Semaphore>,
+    started_at: Instant,
+    throttle_permits: Arc<Semaphore>,
 }
 
 impl FakeNodes {
@@ -74,8 +74,8 @@ impl FakeNodes {
             client,
             informers,
             network: Channel::Direct(tonic::service::Routes::default()),
-            begun: Instant::now(),
-            turns: Arc::new(Semaphore::new(TURNS)),
+            started_at: Instant::now(),
+            throttle_permits: Arc::new(Semaphore::new(THROTTLE_PERMITS)),
         }
     }
 
@@ -115,9 +115,9 @@ impl FakeNodes {
                 group,
                 pod_cidr: format!("{pod_range}/24"),
                 recorder: self.recorder.for_instance(&node_name),
-                heartbeat_origin: self.begun
+                heartbeat_origin: self.started_at
                     + HEARTBEAT_STEP * u32::from(index / HEARTBEAT_NEIGHBOURS % HEARTBEAT_BATCHES),
-                turns: Arc::clone(&self.turns),
+                throttle_permits: Arc::clone(&self.throttle_permits),
             }),
             node_name,
             ..config

@@ -75,7 +75,7 @@ struct Container {
     created_at: i64,
     started_at: Option<Timestamp>,
     /// When it exited, with which code and why.
-    end: Option<(i64, i32, String)>,
+    termination: Option<(i64, i32, String)>,
 }
 
 impl FakeRuntime {
@@ -141,40 +141,41 @@ impl FakeRuntime {
 
     pub(super) fn create(&self, request: cri::CreateContainerRequest) -> Result<String> {
         let config = request.config.unwrap_or_default();
-        let of_pod = request.sandbox_config.and_then(|it| it.metadata).unwrap_or_default();
+        let sandbox_metadata = request.sandbox_config.and_then(|it| it.metadata).unwrap_or_default();
         let cri::ContainerMetadata { name, attempt } = config.metadata.clone().unwrap_or_default();
-        let stage = Box::new(self.stage(&*self.pod(&of_pod)?, &name, attempt)?);
+        let stage = Box::new(self.stage(&*self.pod(&sandbox_metadata)?, &name, attempt)?);
         let id = format!("{}-{name}-{attempt}", request.pod_sandbox_id);
         let mut state = self.0.state.lock();
         state.containers.reserve_exact(1);
         state.containers.push(Container {
             id: id.clone(),
             sandbox: request.pod_sandbox_id,
-            uid: of_pod.uid,
+            uid: sandbox_metadata.uid,
             metadata: config.metadata,
             image: config.image.unwrap_or_default().user_specified_image,
             hash: config.annotations.get(convert::CONTAINER_HASH).cloned().unwrap_or_default(),
             stage,
             created_at: nanos(Timestamp::now()),
             started_at: None,
-            end: None,
+            termination: None,
         });
         Ok(id)
     }
 
     pub(super) async fn start(&self, id: &str) -> Result<()> {
-        self.sleep(self.with(id, |it| it.stage.start_after.unwrap_or_default())?).await;
-        self.with(id, |it| it.started_at = Some(Timestamp::now()))?;
+        self.sleep(self.with_container(id, |it| it.stage.start_after.unwrap_or_default())?).await;
+        self.with_container(id, |it| it.started_at = Some(Timestamp::now()))?;
         self.0.started.notify_one();
         Ok(())
     }
 
     pub(super) async fn stop(&self, id: &str, grace_s: i64) -> Result<()> {
         let grace = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
-        let needed =
-            self.with(id, |it| it.stage.stop_after.filter(|_| it.end.is_none()).unwrap_or_default())?;
+        let needed = self.with_container(id, |it| {
+            it.stage.stop_after.filter(|_| it.termination.is_none()).unwrap_or_default()
+        })?;
         self.sleep(needed.min(grace)).await;
-        self.with(id, |it| it.exit(if needed > grace { KILLED } else { 0 }, None))
+        self.with_container(id, |it| it.exit(if needed > grace { KILLED } else { 0 }, None))
     }
 
     pub(super) fn remove(&self, id: &str) {
@@ -182,8 +183,8 @@ impl FakeRuntime {
     }
 
     pub(super) fn container(&self, id: &str) -> Result<cri::ContainerStatus> {
-        self.with(id, |container| {
-            let (finished_at, exit_code, reason) = container.end.clone().unwrap_or_default();
+        self.with_container(id, |container| {
+            let (finished_at, exit_code, reason) = container.termination.clone().unwrap_or_default();
             cri::ContainerStatus {
                 id: container.id.clone(),
                 metadata: container.metadata.clone(),
@@ -221,7 +222,7 @@ impl FakeRuntime {
             return Ok(0);
         };
         let clock = &self.0.clock;
-        self.with(id, |container| {
+        self.with_container(id, |container| {
             let age = container.started_at.map(|at| clock.now().duration_since(clock.at(at)).unsigned_abs());
             i32::from(!container.stage.passes(probe, age.unwrap_or_default()))
         })
@@ -250,8 +251,8 @@ impl FakeRuntime {
         }
     }
 
-    pub(super) fn pull(&self, image: &str, of_pod: &cri::PodSandboxMetadata) -> Result<()> {
-        let pod = self.pod(of_pod)?;
+    pub(super) fn pull(&self, image: &str, sandbox_metadata: &cri::PodSandboxMetadata) -> Result<()> {
+        let pod = self.pod(sandbox_metadata)?;
         let containers = pod.spec.iter().flat_map(coracle_plan::kubelet::containers);
         for (_, container) in containers.filter(|(_, it)| it.image.as_deref() == Some(image)) {
             // A mistake in the annotation is reported when the container is created.
@@ -290,7 +291,7 @@ impl FakeRuntime {
         Ok(stage::select(own.iter().flatten().chain(&*self.0.stages), pod, container, attempt))
     }
 
-    fn with<T>(&self, id: &str, action: impl FnOnce(&mut Container) -> T) -> Result<T> {
+    fn with_container<T>(&self, id: &str, action: impl FnOnce(&mut Container) -> T) -> Result<T> {
         let mut state = self.0.state.lock();
         state.containers.iter_mut().find(|it| it.id == id).map(action).ok_or_else(|| Status::not_found(id))
     }
@@ -312,7 +313,7 @@ impl Sandbox {
 
 impl Container {
     fn state(&self) -> cri::ContainerState {
-        match (&self.end, self.started_at) {
+        match (&self.termination, self.started_at) {
             (Some(_), _) => cri::ContainerState::ContainerExited,
             (None, Some(_)) => cri::ContainerState::ContainerRunning,
             (None, None) => cri::ContainerState::ContainerCreated,
@@ -320,13 +321,13 @@ impl Container {
     }
 
     fn exits_at(&self, clock: &Clock) -> Option<Timestamp> {
-        let after = self.stage.exit_after.filter(|_| self.end.is_none())?;
+        let after = self.stage.exit_after.filter(|_| self.termination.is_none())?;
         clock.at(self.started_at?).checked_add(after).ok()
     }
 
     fn exit(&mut self, code: i32, reason: Option<String>) {
         let reason = reason.unwrap_or_else(|| if code == 0 { "Completed" } else { "Error" }.to_owned());
-        self.end.get_or_insert((nanos(Timestamp::now()), code, reason));
+        self.termination.get_or_insert((nanos(Timestamp::now()), code, reason));
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn remove_pod(pod_dir: &Path) -> io::Result<()> {
 
 /// Removes the logs of pods whose uid is not in `known`; the first failure is told after all
 /// have been tried.
-pub(crate) fn remove_leftovers(root: &Path, known: &HashSet<String>) -> io::Result<()> {
+pub(crate) fn remove_orphaned(root: &Path, known: &HashSet<String>) -> io::Result<()> {
     let mut outcome = Ok(());
     for entry in fs::read_dir(root)?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -77,7 +77,7 @@ mod tests {
         write(root.path(), "ns_web-1_uid-a/c/0.log");
         write(root.path(), "ns_web-1_uid-b/c/0.log");
         write(root.path(), "strange/file");
-        remove_leftovers(root.path(), &HashSet::from(["uid-b".to_owned()])).unwrap();
+        remove_orphaned(root.path(), &HashSet::from(["uid-b".to_owned()])).unwrap();
         assert!(!root.path().join("ns_web-1_uid-a").exists());
         assert!(root.path().join("ns_web-1_uid-b").exists() && root.path().join("strange").exists());
         remove_pod(&root.path().join("absent")).unwrap();

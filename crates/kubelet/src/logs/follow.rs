@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncSeekExt
 use tokio::sync::mpsc;
 
 use super::line::LogLine;
-use super::tail::start_of;
+use super::tail::tail_offset;
 use super::{LogOptions, LogSource};
 
 /// Where the copy goes: a bounded queue, so that a slow reader slows the copy and nothing
@@ -22,7 +22,7 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 /// Bytes collected before they are handed to the reader.
 const CHUNK_BYTES: usize = 32 << 10;
 /// The pause at the end of a growing log: from the first to the longest.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 
 /// Copies the log until its end or, when following, until the container's. An error ends up
 /// in the sink; a reader that has gone away ends the copy.
@@ -41,11 +41,11 @@ async fn try_copy<F: Fn() -> bool>(
     let Some(mut file) = open_first(&source, options).await? else { return Ok(()) };
     let end = file.metadata().await?.len();
     let start = match options.tail_lines {
-        Some(lines) => start_of(&mut file, end, lines).await?,
+        Some(lines) => tail_offset(&mut file, end, lines).await?,
         None => 0,
     };
     file.seek(SeekFrom::Start(start)).await?;
-    let out = Out::new(options);
+    let out = LogWriter::new(options);
     if options.follow {
         follow(&source, file, out, sink).await
     } else {
@@ -56,9 +56,13 @@ async fn try_copy<F: Fn() -> bool>(
 
 /// Copies what a log has, and nothing that comes later. A last entry without its newline is told as far as
 /// it goes: the container may have been killed while the runtime wrote it.
-async fn copy_existing(log: impl AsyncRead + Unpin, mut out: Out<'_>, sink: &LogSink) -> io::Result<()> {
+async fn copy_existing(
+    log: impl AsyncRead + Unpin,
+    mut out: LogWriter<'_>,
+    sink: &LogSink,
+) -> io::Result<()> {
     drain(&mut BufReader::new(log), &mut out, sink).await?;
-    out.take_unfinished();
+    out.write_partial();
     out.flush(sink).await;
     Ok(())
 }
@@ -67,19 +71,19 @@ async fn copy_existing(log: impl AsyncRead + Unpin, mut out: Out<'_>, sink: &Log
 async fn follow<F: Fn() -> bool>(
     source: &LogSource<F>,
     file: File,
-    mut out: Out<'_>,
+    mut out: LogWriter<'_>,
     sink: &LogSink,
 ) -> io::Result<()> {
     let mut reader = BufReader::new(file);
-    let mut pause = PAUSE.0;
+    let mut delay = POLL_INTERVAL.0;
     loop {
         // Asked before reading: what the container wrote last is then read for certain.
         let running = (source.running)();
-        let moved = drain(&mut reader, &mut out, sink).await?;
-        if !out.flush(sink).await || out.is_full() {
+        let progressed = drain(&mut reader, &mut out, sink).await?;
+        if !out.flush(sink).await || out.limit_reached() {
             return Ok(());
         }
-        if let Some(next) = rotated(source, &reader).await {
+        if let Some(next) = open_if_rotated(source, &reader).await {
             // What was written between the last look and the rotation.
             drain(&mut reader, &mut out, sink).await?;
             out.entry.clear();
@@ -89,9 +93,9 @@ async fn follow<F: Fn() -> bool>(
         if !running {
             return Ok(());
         }
-        pause = if moved { PAUSE.0 } else { (pause * 2).min(PAUSE.1) };
+        delay = if progressed { POLL_INTERVAL.0 } else { (delay * 2).min(POLL_INTERVAL.1) };
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
             () = sink.closed() => return Ok(()),
         }
     }
@@ -109,7 +113,7 @@ async fn open_first<F: Fn() -> bool>(
                 if !options.follow || !running {
                     return Ok(None);
                 }
-                tokio::time::sleep(PAUSE.1).await;
+                tokio::time::sleep(POLL_INTERVAL.1).await;
             }
             other => return other.map(Some),
         }
@@ -119,29 +123,29 @@ async fn open_first<F: Fn() -> bool>(
 /// Copies what is there now; whether there was anything.
 async fn drain<R: AsyncRead + Unpin>(
     reader: &mut BufReader<R>,
-    out: &mut Out<'_>,
+    out: &mut LogWriter<'_>,
     sink: &LogSink,
 ) -> io::Result<bool> {
-    let mut moved = false;
-    while !out.is_full() {
-        let room = LINE_BYTES_MAX.saturating_sub(out.entry.len() as u64);
-        let count = (&mut *reader).take(room).read_until(b'\n', &mut out.entry).await?;
+    let mut progressed = false;
+    while !out.limit_reached() {
+        let remaining = LINE_BYTES_MAX.saturating_sub(out.entry.len() as u64);
+        let count = (&mut *reader).take(remaining).read_until(b'\n', &mut out.entry).await?;
         let complete = out.entry.ends_with(b"\n");
-        if !complete && (count as u64) < room {
+        if !complete && (count as u64) < remaining {
             // The end for now; the rest of the entry may still come.
-            return Ok(moved);
+            return Ok(progressed);
         }
-        moved = true;
-        out.take_entry();
+        progressed = true;
+        out.write_entry();
         if out.chunk.len() >= CHUNK_BYTES && !out.flush(sink).await {
             return Ok(false);
         }
     }
-    Ok(moved)
+    Ok(progressed)
 }
 
 /// The file that has taken the place of the one being read, if there is one.
-async fn rotated<F>(source: &LogSource<F>, reader: &BufReader<File>) -> Option<File> {
+async fn open_if_rotated<F>(source: &LogSource<F>, reader: &BufReader<File>) -> Option<File> {
     let ours = reader.get_ref().metadata().await.ok()?;
     let now = tokio::fs::metadata(&source.path).await.ok()?;
     if (ours.dev(), ours.ino()) == (now.dev(), now.ino()) {
@@ -151,56 +155,56 @@ async fn rotated<F>(source: &LogSource<F>, reader: &BufReader<File>) -> Option<F
 }
 
 /// What is on its way to the reader.
-struct Out<'a> {
+struct LogWriter<'a> {
     options: &'a LogOptions,
     /// The entry being read.
     entry: Vec<u8>,
     chunk: Vec<u8>,
-    left_bytes: u64,
+    remaining_bytes: u64,
     /// How many entries may still come: a tail has no more than were asked for.
-    left_entries: u64,
+    remaining_entries: u64,
     /// The last entry was partial: the next one continues its line.
     continued: bool,
 }
 
-impl<'a> Out<'a> {
+impl<'a> LogWriter<'a> {
     fn new(options: &'a LogOptions) -> Self {
         let tail_lines = options.tail_lines.filter(|_| !options.follow);
         Self {
             options,
             entry: Vec::new(),
             chunk: Vec::new(),
-            left_bytes: options.limit_bytes.unwrap_or(u64::MAX),
-            left_entries: tail_lines.unwrap_or(u64::MAX),
+            remaining_bytes: options.limit_bytes.unwrap_or(u64::MAX),
+            remaining_entries: tail_lines.unwrap_or(u64::MAX),
             continued: false,
         }
     }
 
-    fn is_full(&self) -> bool {
-        self.left_bytes == 0 || self.left_entries == 0
+    fn limit_reached(&self) -> bool {
+        self.remaining_bytes == 0 || self.remaining_entries == 0
     }
 
     /// Adds the entry just read, if it is wanted.
-    fn take_entry(&mut self) {
+    fn write_entry(&mut self) {
         let entry = std::mem::take(&mut self.entry);
         let text = entry.strip_suffix(b"\n").unwrap_or(&entry);
         if let Some(line) = LogLine::parse(text) {
-            self.left_entries = self.left_entries.saturating_sub(1);
-            self.take_line(&line);
+            self.remaining_entries = self.remaining_entries.saturating_sub(1);
+            self.write_line(&line);
         }
         self.entry = entry;
         self.entry.clear();
     }
 
     /// Adds what there is of an entry that lacks its end.
-    fn take_unfinished(&mut self) {
+    fn write_partial(&mut self) {
         let entry = std::mem::take(&mut self.entry);
-        if let Some(line) = LogLine::parse(&entry).filter(|_| !self.is_full()) {
-            self.take_line(&LogLine { partial: true, ..line });
+        if let Some(line) = LogLine::parse(&entry).filter(|_| !self.limit_reached()) {
+            self.write_line(&LogLine { partial: true, ..line });
         }
     }
 
-    fn take_line(&mut self, line: &LogLine<'_>) {
+    fn write_line(&mut self, line: &LogLine<'_>) {
         let continued = std::mem::replace(&mut self.continued, line.partial);
         if let (Some(since), Some(at)) = (self.options.since, line.written_at())
             && at < since
@@ -218,9 +222,9 @@ impl<'a> Out<'a> {
     }
 
     fn push(&mut self, bytes: &[u8]) {
-        let count = usize::try_from(self.left_bytes).unwrap_or(usize::MAX).min(bytes.len());
+        let count = usize::try_from(self.remaining_bytes).unwrap_or(usize::MAX).min(bytes.len());
         self.chunk.extend_from_slice(&bytes[..count]);
-        self.left_bytes -= count as u64;
+        self.remaining_bytes -= count as u64;
     }
 
     /// Hands over what has been collected; false when the reader has gone away.

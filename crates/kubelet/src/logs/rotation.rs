@@ -15,13 +15,13 @@ use jiff::Timestamp;
 use crate::config::Config;
 use crate::convert::log_path;
 use crate::cri::Runtime;
-use crate::pods::Pods;
+use crate::pods::PodManager;
 
 /// How often sizes are looked at (the kubelet's `containerLogMonitorInterval`).
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// Looks after the logs of all pods; never ends.
-pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &Pods) {
+pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &PodManager) {
     let policy = config.settings.log_rotation;
     loop {
         tokio::time::sleep(PERIOD).await;
@@ -30,7 +30,7 @@ pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &Pods) {
             for record in observed.containers.iter().filter(|record| record.state == ContainerPhase::Running)
             {
                 let path = entry.id.log_dir(&config.log_dir).join(log_path(&record.name, record.attempt));
-                if let Err(error) = look_after(runtime, policy, &record.id, &path).await {
+                if let Err(error) = rotate_if_needed(runtime, policy, &record.id, &path).await {
                     tracing::warn!(path = %path.display(), %error, "a container's log is not rotated");
                 }
             }
@@ -38,7 +38,7 @@ pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &Pods) {
     }
 }
 
-async fn look_after(runtime: &Runtime, policy: Policy, container: &str, path: &Path) -> io::Result<()> {
+async fn rotate_if_needed(runtime: &Runtime, policy: Policy, container: &str, path: &Path) -> io::Result<()> {
     let reopen = async || runtime.reopen_log(container).await.map_err(io::Error::other);
     let size = match tokio::fs::metadata(path).await {
         Ok(meta) => meta.len(),
@@ -50,8 +50,8 @@ async fn look_after(runtime: &Runtime, policy: Policy, container: &str, path: &P
         return Ok(());
     }
     let owned = path.to_owned();
-    let work = tokio::task::spawn_blocking(move || rename(&owned, policy));
-    let rotated = work.await.map_err(io::Error::other)??;
+    let task = tokio::task::spawn_blocking(move || rotate(&owned, policy));
+    let rotated = task.await.map_err(io::Error::other)??;
     if let Err(error) = reopen().await {
         // The runtime still writes to the old file: readers find it under its name.
         tokio::fs::rename(rotated, path).await?;
@@ -61,7 +61,7 @@ async fn look_after(runtime: &Runtime, policy: Policy, container: &str, path: &P
 }
 
 /// Makes room among the rotated logs and gives the current one a name with its time; that name.
-fn rename(path: &Path, policy: Policy) -> io::Result<PathBuf> {
+fn rotate(path: &Path, policy: Policy) -> io::Result<PathBuf> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
@@ -87,18 +87,18 @@ fn rename(path: &Path, policy: Policy) -> io::Result<PathBuf> {
 }
 
 fn compress(path: &Path) -> io::Result<()> {
-    let with = |ending: &str| {
+    let with_suffix = |suffix: &str| {
         let mut name = path.to_owned().into_os_string();
-        name.push(ending);
+        name.push(suffix);
         PathBuf::from(name)
     };
-    let unfinished = with(UNFINISHED);
+    let unfinished = with_suffix(UNFINISHED);
     if let Err(error) = write_compressed(path, &unfinished) {
         // On a full disk, its part of the space is what the running container needs.
         _ = fs::remove_file(&unfinished);
         return Err(error);
     }
-    fs::rename(&unfinished, with(COMPRESSED))?;
+    fs::rename(&unfinished, with_suffix(COMPRESSED))?;
     fs::remove_file(path)
 }
 
@@ -123,7 +123,7 @@ mod tests {
         fs::write(&path, "new").unwrap();
         fs::write(dir.path().join("0.log.20260101-000000"), "old").unwrap();
         fs::write(dir.path().join("10.log"), "another attempt's").unwrap();
-        let rotated = rename(&path, Policy::default()).unwrap();
+        let rotated = rotate(&path, Policy::default()).unwrap();
         assert_eq!(fs::read_to_string(rotated).unwrap(), "new");
         assert!(!path.exists() && dir.path().join("10.log").exists());
         let mut text = String::new();
@@ -140,7 +140,7 @@ mod tests {
         fs::write(&path, "new").unwrap();
         // Opens, but cannot be read.
         fs::create_dir(dir.path().join("0.log.20260101-000000")).unwrap();
-        let rotated = rename(&path, Policy::default()).unwrap();
+        let rotated = rotate(&path, Policy::default()).unwrap();
         assert_eq!(fs::read_to_string(rotated).unwrap(), "new");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
     }

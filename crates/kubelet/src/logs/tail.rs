@@ -10,7 +10,7 @@ const BLOCK_BYTES: u64 = 64 << 10;
 
 /// The offset at which the last `lines` lines before `end` begin. As for Kubernetes' kubelet, a last line
 /// that lacks its newline does not count, and follows them.
-pub(super) async fn start_of(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
+pub(super) async fn tail_offset(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
     let mut at = end;
     let mut newlines = 0;
     let mut block = Vec::new();
@@ -44,12 +44,12 @@ mod tests {
         let mut file = File::open(&path).await.unwrap();
         for (lines, start) in [(0, 9), (1, 5), (2, 2), (3, 0), (9, 0), (u64::MAX, 0)] {
             for end in [9, text.len() as u64] {
-                assert_eq!(start_of(&mut file, end, lines).await.unwrap(), start, "{lines} before {end}");
+                assert_eq!(tail_offset(&mut file, end, lines).await.unwrap(), start, "{lines} before {end}");
             }
         }
         let long = "x".repeat(100_000);
         std::fs::write(&path, format!("{long}\n{long}\nlast\n")).unwrap();
         let mut file = File::open(&path).await.unwrap();
-        assert_eq!(start_of(&mut file, 200_007, 2).await.unwrap(), 100_001);
+        assert_eq!(tail_offset(&mut file, 200_007, 2).await.unwrap(), 100_001);
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Capacity {
 impl Capacity {
     /// What this process may use of the machine: a container or a systemd unit that it runs in
     /// may allow less than there is. The disk is the one that holds `state_dir`.
-    pub(super) fn of_machine(state_dir: &Path, pods: u32) -> Self {
+    pub(super) fn detect(state_dir: &Path, pods: u32) -> Self {
         // Knows of affinities and cgroups' quotas.
         let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -40,7 +40,7 @@ impl Capacity {
     }
 
     /// What a fake node is said to have; that of a large server unless stated.
-    pub(super) fn of_group(group: &NodeGroup) -> Self {
+    pub(super) fn from_group(group: &NodeGroup) -> Self {
         let amount = |name: &str, read: fn(&Quantity) -> Option<i128>| {
             u64::try_from(read(group.capacity.get(name)?)?).ok()
         };
@@ -57,7 +57,7 @@ impl Capacity {
         let kept = |signal: Signal, capacity: u64| {
             let hard =
                 settings.eviction.thresholds.iter().filter(|one| one.grace_s == 0 && one.signal == signal);
-            hard.map(|one| one.least.of(capacity)).max().unwrap_or(0)
+            hard.map(|one| one.least.resolve(capacity)).max().unwrap_or(0)
         };
         let left =
             |all: u64, reserved: u64, signal| all.saturating_sub(reserved).saturating_sub(kept(signal, all));

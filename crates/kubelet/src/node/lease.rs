@@ -24,11 +24,11 @@ const RENEW_PERIOD: Duration = Duration::from_secs(10);
 /// The pause after a failed renewal: several fit into the Lease's duration.
 const RETRY_PERIOD: Duration = Duration::from_secs(2);
 /// Limit of one request.
-const REQUEST_LIMIT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Renews the Lease of `node` for ever. It belongs to the Node of the latest `uid`, with which it
 /// goes away; of an earlier one it would be collected again and again.
-pub(super) async fn keep(client: Client, config: Arc<Config>, mut uid: watch::Receiver<String>) {
+pub(super) async fn renew_loop(client: Client, config: Arc<Config>, mut uid: watch::Receiver<String>) {
     let (mut is_failing, mut is_claimed) = (false, false);
     loop {
         let owner = uid.borrow_and_update().clone();
@@ -42,7 +42,7 @@ pub(super) async fn keep(client: Client, config: Arc<Config>, mut uid: watch::Re
             }
             renew_lease(&client, node, &owner, now).await
         });
-        let failure = match tokio::time::timeout(REQUEST_LIMIT, renewal).await {
+        let failure = match tokio::time::timeout(REQUEST_TIMEOUT, renewal).await {
             Ok(renewed) => renewed.err().map(|error| api_message(&error)),
             Err(_) => Some("no answer".to_owned()),
         };
@@ -51,13 +51,13 @@ pub(super) async fn keep(client: Client, config: Arc<Config>, mut uid: watch::Re
             tracing::warn!(%message, "the node's lease cannot be renewed");
         }
         is_failing = failure.is_some();
-        let pause = match &config.fake {
+        let delay = match &config.fake {
             _ if is_failing => RETRY_PERIOD,
-            Some(fake) => until_beat(fake.heartbeat_origin),
+            Some(fake) => until_next_renewal(fake.heartbeat_origin),
             None => RENEW_PERIOD,
         };
         let due = async {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
             if let Some(uplink) = &config.uplink {
                 Box::pin(uplink.until_connected(false)).await;
             }
@@ -71,7 +71,7 @@ pub(super) async fn keep(client: Client, config: Arc<Config>, mut uid: watch::Re
 }
 
 /// The time until a whole number of periods has passed since `origin`, which may be less than one ahead.
-fn until_beat(origin: Instant) -> Duration {
+fn until_next_renewal(origin: Instant) -> Duration {
     let since_ms =
         (Instant::now() + RENEW_PERIOD).duration_since(origin).as_millis() % RENEW_PERIOD.as_millis();
     RENEW_PERIOD - Duration::from_millis(u64::try_from(since_ms).unwrap_or(0))

@@ -36,14 +36,14 @@ const OS: &str = "linux";
 /// How often the runtime is asked how it is.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// How long the runtime may take to say how it is before it counts as hung.
-const CHECK_LIMIT: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the list of images is refreshed.
 const IMAGES_PERIOD: Duration = Duration::from_secs(60);
 /// How often the status is written although nothing changed. A node with an uplink never does: its link may be
 /// metered, and every other node would get the write.
 const REPORT_PERIOD: Duration = Duration::from_secs(300);
 /// The pause after a failed request: from the first to the longest.
-const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(10));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(10));
 
 /// Registers the node and keeps its object true.
 pub(crate) struct NodeReporter {
@@ -67,8 +67,8 @@ impl NodeReporter {
         api_address: SocketAddr,
     ) -> Self {
         let capacity = match &config.fake {
-            Some(fake) => capacity::Capacity::of_group(&fake.group),
-            None => capacity::Capacity::of_machine(&config.state_dir, config.pods_max),
+            Some(fake) => capacity::Capacity::from_group(&fake.group),
+            None => capacity::Capacity::detect(&config.state_dir, config.pods_max),
         };
         state.update_facts(|facts| {
             let left = capacity.allocatable(&config.settings);
@@ -93,9 +93,9 @@ impl NodeReporter {
             }
             // A task of its own, so that a heartbeat polls nothing else of the kubelet.
             let lease =
-                lease::keep(self.client.clone(), Arc::clone(&self.config), self.state.uid.subscribe());
+                lease::renew_loop(self.client.clone(), Arc::clone(&self.config), self.state.uid.subscribe());
             let _lease = AbortOnDropHandle::new(tokio::spawn(lease));
-            self.keep(nodes, state).await;
+            self.status_loop(nodes, state).await;
         };
         tokio::select! {
             () = shutdown.cancelled() => {}
@@ -105,7 +105,7 @@ impl NodeReporter {
 
     /// Creates the Node, or brings an older one's metadata up to date, and notes its uid.
     async fn register(&self, known: &mut State) {
-        let (mut pause, mut state, mut logged) = (RETRY.0, State::default(), None);
+        let (mut delay, mut state, mut logged) = (BACKOFF.0, State::default(), None);
         known.report = None;
         loop {
             match self.try_register(known).await {
@@ -121,23 +121,23 @@ impl NodeReporter {
                     }
                 }
             }
-            self.stand_alone(&mut state).await;
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY.1);
+            self.check_standalone(&mut state).await;
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(BACKOFF.1);
         }
     }
 
     /// A node that had its addresses before can run pods without an API server.
-    async fn stand_alone(&self, state: &mut State) {
-        state.alone = true;
-        let ready = self.check(state).await.ready();
+    async fn check_standalone(&self, state: &mut State) {
+        state.standalone = true;
+        let ready = self.check_runtime(state).await.ready();
         self.state.ready.send_if_modified(|known| std::mem::replace(known, ready) != ready);
     }
 
     async fn try_register(&self, state: &mut State) -> Result<Node, kube::Error> {
         let config = &self.config;
         // A fake node brings its addresses along. Ready from its first write, it saves a second one and its events.
-        let health = if config.has_machine() { Health::starting() } else { self.check(state).await };
+        let health = if config.has_machine() { Health::starting() } else { self.check_runtime(state).await };
         let mut node = object::node(config);
         let conditions = (&health, Pressures::default());
         let status =
@@ -152,7 +152,7 @@ impl NodeReporter {
             }
             Ok(created) if health.ready() => {
                 state.report = Some(Report::new(fingerprint, created.clone()));
-                state.told = Some(Pressures::default());
+                state.reported_pressures = Some(Pressures::default());
                 self.state.ready.send_replace(true);
                 Ok(created)
             }
@@ -161,13 +161,13 @@ impl NodeReporter {
     }
 
     /// Keeps the status true; never ends.
-    async fn keep(&self, nodes: Informer<Node>, mut state: Box<State>) {
+    async fn status_loop(&self, nodes: Informer<Node>, mut state: Box<State>) {
         let mut changes = nodes.subscribe();
         // A fake runtime never fails.
         let period = if self.config.has_machine() { CHECK_PERIOD } else { REPORT_PERIOD };
-        let mut pause = Duration::ZERO;
+        let mut delay = Duration::ZERO;
         let mut pressures = self.state.pressures.subscribe();
-        let mut going_down = self.state.shutting_down.subscribe();
+        let mut shutting_down = self.state.shutting_down.subscribe();
         loop {
             tokio::select! {
                 change = changes.next() => match change {
@@ -178,9 +178,9 @@ impl NodeReporter {
                     }
                     Some(change) => {
                         let node = Arc::clone(change.object());
-                        let is_closed = is_unschedulable(Some(&node));
-                        if is_closed != is_unschedulable(state.node.as_deref()) {
-                            self.announce(if is_closed { "NodeNotSchedulable" } else { "NodeSchedulable" });
+                        let is_cordoned = is_unschedulable(Some(&node));
+                        if is_cordoned != is_unschedulable(state.node.as_deref()) {
+                            self.record_status_event(if is_cordoned { "NodeNotSchedulable" } else { "NodeSchedulable" });
                         }
                         self.state.update_facts(|facts| facts.object = Some(Arc::clone(&node)));
                         state.observe(node);
@@ -189,11 +189,11 @@ impl NodeReporter {
                 },
                 // The senders live as long as `self`.
                 _ = pressures.changed() => {}
-                _ = going_down.changed() => {}
-                () = tokio::time::sleep(pause) => {}
+                _ = shutting_down.changed() => {}
+                () = tokio::time::sleep(delay) => {}
             }
             while let Err(error) = Box::pin(self.check_and_report(&mut state)).await {
-                if state.pause.is_none() {
+                if state.retry_delay.is_none() {
                     let message = api_message(&error);
                     tracing::warn!(%message, "the node's status cannot be written; trying again until it can");
                 }
@@ -201,20 +201,20 @@ impl NodeReporter {
             }
             // A runtime that is about to come up is asked often, a healthy one now and then.
             let ready = *self.state.ready.borrow();
-            pause = if ready { period } else { (pause * 2).clamp(RETRY.0, CHECK_PERIOD) };
+            delay = if ready { period } else { (delay * 2).clamp(BACKOFF.0, CHECK_PERIOD) };
         }
     }
 
     /// Asks the runtime how it is and writes what changed.
     async fn check_and_report(&self, state: &mut State) -> Result<(), kube::Error> {
-        let going_down = *self.state.shutting_down.borrow();
-        let health = if going_down { Health::shutting_down() } else { self.check(state).await };
+        let shutting_down = *self.state.shutting_down.borrow();
+        let health = if shutting_down { Health::shutting_down() } else { self.check_runtime(state).await };
         let pressures = *self.state.pressures.borrow();
-        for word in object::pressure_words(state.told.replace(pressures), pressures) {
-            self.announce(word);
+        for reason in object::pressure_event_reasons(state.reported_pressures.replace(pressures), pressures) {
+            self.record_status_event(reason);
         }
         if health.ready() != *self.state.ready.borrow() {
-            self.announce(if health.ready() { "NodeReady" } else { "NodeNotReady" });
+            self.record_status_event(if health.ready() { "NodeReady" } else { "NodeNotReady" });
         }
         self.state.ready.send_replace(health.ready());
         self.refresh_images(state, &health).await;
@@ -227,15 +227,15 @@ impl NodeReporter {
             state.report.as_ref().map_or(&node, |report| &report.stored).status.as_ref(),
             &state.images,
         );
-        object::offer_extended(&mut status, node.status.as_ref());
+        object::add_extended_allocatable(&mut status, node.status.as_ref());
         let fingerprint = object::fingerprint(&status);
         let due = state.report.as_ref().is_none_or(|report| {
             report.fingerprint != fingerprint
                 || (self.config.uplink.is_none() && report.at.elapsed() >= REPORT_PERIOD)
         });
         // The node lifecycle controller marks nodes that it has not heard of.
-        let overruled = node.status.as_ref().map(object::readiness) != Some(object::readiness(&status));
-        if !due && !overruled {
+        let overwritten = node.status.as_ref().map(object::readiness) != Some(object::readiness(&status));
+        if !due && !overwritten {
             self.state
                 .reported_ready
                 .send_if_modified(|known| std::mem::replace(known, health.ready()) != health.ready());
@@ -247,7 +247,7 @@ impl NodeReporter {
         match self.api().patch_status(name, &params, &patch).await {
             Ok(stored) => {
                 state.report = Some(Report::new(fingerprint, stored));
-                state.pause = None;
+                state.retry_delay = None;
                 self.state.reported_ready.send_replace(health.ready());
                 Ok(())
             }
@@ -258,21 +258,21 @@ impl NodeReporter {
     }
 
     /// What the runtime says of itself, once it knows the node's addresses.
-    async fn check(&self, state: &mut State) -> Health {
+    async fn check_runtime(&self, state: &mut State) -> Health {
         let runtime = &self.runtime;
         if state.runtime_version.is_none() {
-            match tokio::time::timeout(CHECK_LIMIT, runtime.version()).await {
+            match tokio::time::timeout(CHECK_TIMEOUT, runtime.version()).await {
                 Ok(Ok(v)) => {
                     state.runtime_version = Some(format!("{}://{}", v.runtime_name, v.runtime_version));
                 }
                 Ok(Err(error)) => return Health::down(&error.to_string()),
-                Err(_) => return Health::runtime_unresponsive(CHECK_LIMIT),
+                Err(_) => return Health::runtime_unresponsive(CHECK_TIMEOUT),
             }
         }
         let spec = state.node.as_ref().and_then(|node| node.spec.as_ref());
         let cidr = match &state.node {
             Some(_) => spec.and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty()),
-            None if state.alone => checkpoint::pod_cidr(&self.config),
+            None if state.standalone => checkpoint::pod_cidr(&self.config),
             None => None,
         };
         if let Some(cidr) = cidr
@@ -284,15 +284,15 @@ impl NodeReporter {
             checkpoint::save_pod_cidr(&self.config, &cidr);
             state.cidr = Some(cidr);
         }
-        match tokio::time::timeout(CHECK_LIMIT, runtime.status()).await {
-            Ok(Ok(answer)) => Health::of(&answer, state.runtime_version.clone()),
+        match tokio::time::timeout(CHECK_TIMEOUT, runtime.status()).await {
+            Ok(Ok(response)) => Health::from_status(&response, state.runtime_version.clone()),
             Ok(Err(error)) => {
                 // A new runtime process has to be told again.
                 state.cidr = None;
                 state.runtime_version = None;
                 Health::down(&error.to_string())
             }
-            Err(_) => Health::runtime_unresponsive(CHECK_LIMIT),
+            Err(_) => Health::runtime_unresponsive(CHECK_TIMEOUT),
         }
     }
 
@@ -308,9 +308,9 @@ impl NodeReporter {
     }
 
     /// Tells what the node has become.
-    fn announce(&self, word: &str) {
-        let message = format!("Node {} status is now: {word}", self.config.node_name);
-        self.events.node_event(Type::Normal, word, &message);
+    fn record_status_event(&self, reason: &str) {
+        let message = format!("Node {} status is now: {reason}", self.config.node_name);
+        self.events.node_event(Type::Normal, reason, &message);
     }
 }
 
@@ -323,16 +323,16 @@ fn is_unschedulable(node: Option<&Node>) -> bool {
 struct State {
     node: Option<Arc<Node>>,
     /// Nobody says what the node's addresses are: those of the last run are.
-    alone: bool,
+    standalone: bool,
     /// What the runtime was told.
     cidr: Option<String>,
     runtime_version: Option<String>,
     images: Images,
     images_at: Option<Instant>,
     /// The pressures that events have told.
-    told: Option<Pressures>,
+    reported_pressures: Option<Pressures>,
     report: Option<Report>,
-    pause: Option<Duration>,
+    retry_delay: Option<Duration>,
 }
 
 /// The last write of the status.
@@ -359,8 +359,8 @@ impl State {
     }
 
     fn back_off(&mut self) -> Duration {
-        let next = self.pause.map_or(RETRY.0, |pause| (pause * 2).min(RETRY.1));
-        self.pause = Some(next);
+        let next = self.retry_delay.map_or(BACKOFF.0, |delay| (delay * 2).min(BACKOFF.1));
+        self.retry_delay = Some(next);
         next
     }
 }

@@ -54,23 +54,23 @@ impl Health {
     }
 
     /// The runtime does not answer.
-    pub(super) fn runtime_unresponsive(limit: Duration) -> Self {
-        Self::down(&format!("no answer within {} s", limit.as_secs()))
+    pub(super) fn runtime_unresponsive(timeout: Duration) -> Self {
+        Self::down(&format!("no answer within {} s", timeout.as_secs()))
     }
 
     /// What the runtime says of itself.
-    pub(super) fn of(answer: &cri::StatusResponse, runtime_version: Option<String>) -> Self {
-        let conditions = answer.status.as_ref().map(|s| s.conditions.as_slice());
+    pub(super) fn from_status(response: &cri::StatusResponse, runtime_version: Option<String>) -> Self {
+        let conditions = response.status.as_ref().map(|s| s.conditions.as_slice());
         let conditions = conditions.unwrap_or_default();
         let problems: Vec<String> = ["RuntimeReady", "NetworkReady"]
             .into_iter()
-            .filter_map(|wanted| match conditions.iter().find(|c| c.r#type == wanted) {
+            .filter_map(|required| match conditions.iter().find(|c| c.r#type == required) {
                 Some(c) if c.status => None,
                 Some(c) => Some(format!(
-                    "container runtime not ready: {wanted}=false reason:{} message:{}",
+                    "container runtime not ready: {required}=false reason:{} message:{}",
                     c.reason, c.message
                 )),
-                None => Some(format!("container runtime does not report {wanted}")),
+                None => Some(format!("container runtime does not report {required}")),
             })
             .collect();
         let problem = (!problems.is_empty()).then(|| problems.join(", "));
@@ -159,19 +159,19 @@ pub(super) fn status(
     api_address: SocketAddr,
     capacity: Capacity,
     (health, pressures): (&Health, Pressures),
-    known: Option<&NodeStatus>,
+    previous: Option<&NodeStatus>,
     images: &Images,
 ) -> NodeStatus {
     let now = whole_seconds(config.clock.now());
     let version = health.runtime_version.clone();
-    let known_version = known.and_then(|s| s.node_info.as_ref());
+    let previous_version = previous.and_then(|s| s.node_info.as_ref());
     let version =
-        version.or_else(|| known_version.map(|i| i.container_runtime_version.clone())).unwrap_or_default();
-    let stated = config.fake.iter().flat_map(|fake| &fake.group.capacity);
+        version.or_else(|| previous_version.map(|i| i.container_runtime_version.clone())).unwrap_or_default();
+    let configured = config.fake.iter().flat_map(|fake| &fake.group.capacity);
     let with_extended = |mut resources: BTreeMap<_, _>, devices: BTreeMap<_, _>| {
         resources.extend(devices);
         resources.extend(
-            stated.clone().filter(|(name, _)| is_extended(name)).map(|(a, b)| (a.clone(), b.clone())),
+            configured.clone().filter(|(name, _)| is_extended(name)).map(|(a, b)| (a.clone(), b.clone())),
         );
         Some(resources)
     };
@@ -185,7 +185,7 @@ pub(super) fn status(
             capacity.allocatable(&config.settings).resources(),
             devices::allocatable(&config.settings.devices),
         ),
-        conditions: Some(conditions(health, pressures, known, &now)),
+        conditions: Some(conditions(health, pressures, previous, &now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(api_address.port()) }),
         }),
@@ -197,9 +197,9 @@ pub(super) fn status(
 
 /// Lets pods have what else the stored Node says that there is: extended resources, of which administrators
 /// tell by its capacity.
-pub(super) fn offer_extended(status: &mut NodeStatus, stored: Option<&NodeStatus>) {
-    let told = stored.and_then(|stored| stored.capacity.as_ref());
-    let extended = told
+pub(super) fn add_extended_allocatable(status: &mut NodeStatus, stored: Option<&NodeStatus>) {
+    let reported = stored.and_then(|stored| stored.capacity.as_ref());
+    let extended = reported
         .into_iter()
         .flatten()
         .filter(|(name, _)| is_extended(name) && !name.starts_with(devices::PREFIX));
@@ -256,7 +256,7 @@ pub(super) fn status_patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> 
 fn conditions(
     health: &Health,
     pressures: Pressures,
-    known: Option<&NodeStatus>,
+    previous: Option<&NodeStatus>,
     now: &Time,
 ) -> Vec<NodeCondition> {
     let (ready, reason, message) = match &health.problem {
@@ -288,7 +288,7 @@ fn conditions(
         .into_iter()
         .chain([("Ready", ready, reason, message)])
         .map(|(kind, status, reason, message)| {
-            let before = known
+            let before = previous
                 .and_then(|s| s.conditions.as_ref())
                 .and_then(|list| list.iter().find(|c| c.type_ == kind && c.status == status));
             NodeCondition {
@@ -306,14 +306,27 @@ fn conditions(
 }
 
 /// The words by which events tell what became of the node's pressures; at first, of each.
-pub(super) fn pressure_words(told: Option<Pressures>, now: Pressures) -> impl Iterator<Item = &'static str> {
+pub(super) fn pressure_event_reasons(
+    reported: Option<Pressures>,
+    now: Pressures,
+) -> impl Iterator<Item = &'static str> {
     let rows = [
-        (told.map(|told| told.memory), now.memory, "NodeHasInsufficientMemory", "NodeHasSufficientMemory"),
-        (told.map(|told| told.disk), now.disk, "NodeHasDiskPressure", "NodeHasNoDiskPressure"),
-        (told.map(|told| told.processes), now.processes, "NodeHasInsufficientPID", "NodeHasSufficientPID"),
+        (
+            reported.map(|reported| reported.memory),
+            now.memory,
+            "NodeHasInsufficientMemory",
+            "NodeHasSufficientMemory",
+        ),
+        (reported.map(|reported| reported.disk), now.disk, "NodeHasDiskPressure", "NodeHasNoDiskPressure"),
+        (
+            reported.map(|reported| reported.processes),
+            now.processes,
+            "NodeHasInsufficientPID",
+            "NodeHasSufficientPID",
+        ),
     ];
-    let news = rows.into_iter().filter(|(told, now, ..)| *told != Some(*now));
-    news.map(|(_, now, yes, no)| if now { yes } else { no })
+    let changed = rows.into_iter().filter(|(reported, now, ..)| *reported != Some(*now));
+    changed.map(|(_, now, yes, no)| if now { yes } else { no })
 }
 
 fn address(kind: &str, address: String) -> NodeAddress {
@@ -343,7 +356,7 @@ mod tests {
         }
     }
 
-    fn status_with(health: &Health, known: Option<&NodeStatus>) -> NodeStatus {
+    fn status_with(health: &Health, previous: Option<&NodeStatus>) -> NodeStatus {
         let capacity = Capacity { cpu_milli: 1000, memory_bytes: 0, disk_bytes: 0, pods: 1 };
         let address = "127.0.0.1:10250".parse().unwrap();
         status(
@@ -351,15 +364,15 @@ mod tests {
             address,
             capacity,
             (health, Pressures::default()),
-            known,
+            previous,
             &Images::default(),
         )
     }
 
     #[test]
     fn both_conditions_make_a_node_ready() {
-        assert!(Health::of(&answer(true), None).ready());
-        let waiting = Health::of(&answer(false), None);
+        assert!(Health::from_status(&answer(true), None).ready());
+        let waiting = Health::from_status(&answer(false), None);
         assert!(!waiting.ready());
         let status = status_with(&waiting, None);
         let ready = status.conditions.unwrap().pop().unwrap();
@@ -376,8 +389,8 @@ mod tests {
         for (stored, expected) in
             [(stored(dongle.clone(), json!({})), json!("4")), (stored(json!({}), dongle), Value::Null)]
         {
-            let mut status = status_with(&Health::of(&answer(true), None), None);
-            offer_extended(&mut status, Some(&stored));
+            let mut status = status_with(&Health::from_status(&answer(true), None), None);
+            add_extended_allocatable(&mut status, Some(&stored));
             let patch = status_patch(&status, Some(&stored));
             let allocatable = patch["status"]["allocatable"].as_object().unwrap();
             assert_eq!(allocatable.get("example.com/dongle"), Some(&expected));
@@ -387,7 +400,7 @@ mod tests {
 
     #[test]
     fn pressures_are_told_at_first_and_when_they_change() {
-        let words = |told, now| pressure_words(told, now).collect::<Vec<_>>();
+        let words = |reported, now| pressure_event_reasons(reported, now).collect::<Vec<_>>();
         let (none, full) = (Pressures::default(), Pressures { disk: true, ..Pressures::default() });
         assert_eq!(
             words(None, none),
@@ -400,7 +413,7 @@ mod tests {
 
     #[test]
     fn only_news_are_written() {
-        let ready = Health::of(&answer(true), Some("coracle://1".into()));
+        let ready = Health::from_status(&answer(true), Some("coracle://1".into()));
         let first = status_with(&ready, None);
         assert_eq!(fingerprint(&first), fingerprint(&status_with(&ready, Some(&first))));
         assert_ne!(fingerprint(&first), fingerprint(&status_with(&Health::down("x"), Some(&first))));

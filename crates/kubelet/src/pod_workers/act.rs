@@ -17,7 +17,7 @@ use super::start::{self, StartError};
 use super::stop::stop_containers;
 use super::worker::PodState;
 use super::{PodWorkers, image, mount, sandbox};
-use crate::api_call::{ApiError, within};
+use crate::api_call::{ApiError, with_timeout};
 use crate::convert;
 use crate::cri::CallError;
 use crate::logs::files;
@@ -26,7 +26,7 @@ use crate::termination_message;
 use crate::volumes;
 
 /// Limit of deleting a pod's object.
-const DELETE_LIMIT: Duration = Duration::from_secs(10);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What one action hands to those after it.
 #[derive(Default)]
@@ -40,7 +40,7 @@ pub(super) struct SyncContext {
 }
 
 /// Executes `actions`. False when one failed that has no back-off of its own.
-pub(super) async fn act(
+pub(super) async fn execute(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &mut PodState,
@@ -74,13 +74,13 @@ pub(super) async fn act(
             other => {
                 if let Err(error) = clean_up(workers, entry, state, other).await {
                     tracing::warn!(pod = %entry.id.name, action = %other, %error, "action failed");
-                    return state.delete_is_waiting();
+                    return state.delete_is_backing_off();
                 }
                 continue;
             }
         };
         if let (container, Err(error)) = started {
-            note_failure(workers, entry, state, container, error);
+            record_start_failure(workers, entry, state, container, error);
             failed.insert(container);
         }
     }
@@ -108,14 +108,14 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
     let mut ready = true;
     match mounted {
         None => {}
-        Some(Ok(())) if workers.config.has_machine() => state.mounted(),
+        Some(Ok(())) if workers.config.has_machine() => state.mark_mounted(),
         // Nothing is there to be refreshed.
         Some(Ok(())) => state.memory.volumes = Volumes::Mounted,
         Some(Err(error)) if state.refresh_at.is_some() => {
             // What the volumes showed before goes on being used.
             let message = error.to_string();
             workers.events.pod_event(&entry.id, None, Type::Warning, reason::FAILED_MOUNT, &message);
-            state.mounted();
+            state.mark_mounted();
         }
         Some(Err(error)) => {
             ready = false;
@@ -137,11 +137,11 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
         }
         Some(Err(error)) => {
             ready = false;
-            let why = reason::FAILED_CREATE_POD_SANDBOX;
+            let reason = reason::FAILED_CREATE_POD_SANDBOX;
             let message = format!("Failed to create pod sandbox: {error}");
-            workers.events.pod_event(&entry.id, None, Type::Warning, why, &message);
+            workers.events.pod_event(&entry.id, None, Type::Warning, reason, &message);
             let previous = state.memory.sandbox_failure.as_ref();
-            state.memory.sandbox_failure = Some(Failure::after(previous, SANDBOX, why, message, now));
+            state.memory.sandbox_failure = Some(Failure::after(previous, SANDBOX, reason, message, now));
             // Half a sandbox may be left.
             state.complete = false;
         }
@@ -159,7 +159,7 @@ enum CleanUpError {
     #[error(transparent)]
     Volumes(#[from] io::Error),
     #[error(transparent)]
-    Abandoned(#[from] JoinError),
+    Join(#[from] JoinError),
 }
 
 /// Executes an action that ends or removes something.
@@ -180,7 +180,7 @@ async fn clean_up(
             let removed = state.containers.iter().position(|c| &c.id == id);
             if let Some(at) = removed {
                 let record = state.containers.remove(at);
-                remove_traces(workers, entry, record.name, record.attempt).await;
+                remove_container_files(workers, entry, record.name, record.attempt).await;
             }
             Ok(())
         }
@@ -211,16 +211,16 @@ async fn clean_up(
 /// Gives a running container the resources that it asks for now, and notes what came of it.
 async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id: &str, name: &str) {
     let (Some(spec), Some(container)) = (state.pod.spec.as_ref(), state.container(name)) else { return };
-    let (wanted, of_pod) = (container.resources.clone().unwrap_or_default(), spec.resources.clone());
+    let (desired, pod_resources) = (container.resources.clone().unwrap_or_default(), spec.resources.clone());
     match workers.runtime.update_resources(id, convert::resources(spec, container)).await {
         Ok(()) => {
-            state.memory.applied.insert(id.to_owned(), wanted);
-            state.memory.pod_applied = of_pod;
+            state.memory.applied.insert(id.to_owned(), desired);
+            state.memory.pod_applied = pod_resources;
             state.memory.resize_failure = None;
             let message = format!("Container {name} was resized");
             workers.events.pod_event(
                 &entry.id,
-                state.path_of(name),
+                state.field_path(name),
                 Type::Normal,
                 "ResizeCompleted",
                 &message,
@@ -231,7 +231,13 @@ async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id
             let failure =
                 Failure::after(previous, CREATE, "ResizeError", error.to_string(), state.clock.now());
             let message = format!("Container {name} cannot be resized: {error}");
-            workers.events.pod_event(&entry.id, state.path_of(name), Type::Warning, "ResizeError", &message);
+            workers.events.pod_event(
+                &entry.id,
+                state.field_path(name),
+                Type::Warning,
+                "ResizeError",
+                &message,
+            );
             state.memory.resize_failure = Some(failure);
         }
     }
@@ -239,18 +245,18 @@ async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id
 
 /// Removes the log and the termination message of a container that is gone. What cannot be removed now goes with
 /// the pod.
-async fn remove_traces(workers: &PodWorkers, entry: &PodEntry, container: String, attempt: u32) {
+async fn remove_container_files(workers: &PodWorkers, entry: &PodEntry, container: String, attempt: u32) {
     if !workers.config.has_machine() {
         return;
     }
     let dir = entry.id.log_dir(&workers.config.log_dir);
-    let words = termination_message::file(&workers.config, &entry.id.uid, &container, attempt);
-    let work = tokio::task::spawn_blocking(move || {
+    let message_file = termination_message::file(&workers.config, &entry.id.uid, &container, attempt);
+    let task = tokio::task::spawn_blocking(move || {
         // Not every container has such a file.
-        let _ = std::fs::remove_file(words);
+        let _ = std::fs::remove_file(message_file);
         files::remove_attempt(&dir, &container, attempt)
     });
-    if let Ok(Err(error)) = work.await {
+    if let Ok(Err(error)) = task.await {
         tracing::debug!(pod = %entry.id.name, %error, "a log cannot be removed yet");
     }
 }
@@ -262,7 +268,7 @@ async fn delete_pod(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState
         preconditions: Some(Preconditions { uid: Some(entry.id.uid.clone()), resource_version: None }),
         ..DeleteParams::default()
     };
-    match within(DELETE_LIMIT, api.delete(&entry.id.name, &params)).await {
+    match with_timeout(DELETE_TIMEOUT, api.delete(&entry.id.name, &params)).await {
         // Gone already, or another pod has the name by now.
         Err(error) if !matches!(error.code(), Some(404 | 409)) => {
             state.delete_failed(error.to_string());
@@ -275,26 +281,26 @@ async fn delete_pod(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState
     }
 }
 
-fn note_failure(
+fn record_start_failure(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &mut PodState,
     container: &str,
     error: StartError,
 ) {
-    let path = state.path_of(container);
-    let StartError { reason: why, message, volume_image } = error;
-    let text = match why {
-        reason::ERR_IMAGE_PULL | reason::ERR_IMAGE_NEVER_PULL => format!("Error: {why}"),
-        reason::INVALID_IMAGE_NAME => format!("Error: {why}: {message}"),
+    let path = state.field_path(container);
+    let StartError { reason, message, volume_image } = error;
+    let text = match reason {
+        reason::ERR_IMAGE_PULL | reason::ERR_IMAGE_NEVER_PULL => format!("Error: {reason}"),
+        reason::INVALID_IMAGE_NAME => format!("Error: {reason}: {message}"),
         _ => format!("Error: {message}"),
     };
-    if why != reason::COMPILING {
+    if reason != reason::COMPILING {
         workers.events.pod_event(&entry.id, path, Type::Warning, "Failed", &text);
-    } else if state.memory.failures.get(container).is_none_or(|last| last.reason != why) {
-        workers.events.pod_event(&entry.id, path, Type::Normal, why, &message);
+    } else if state.memory.failures.get(container).is_none_or(|last| last.reason != reason) {
+        workers.events.pod_event(&entry.id, path, Type::Normal, reason, &message);
     }
-    state.memory.start_failed(container, why, message, state.clock.now());
+    state.memory.start_failed(container, reason, message, state.clock.now());
     if let Some(failure) = state.memory.failures.get_mut(container) {
         failure.volume_image = volume_image;
     }

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{PodSpec, Secret};
 
 use super::PodWorkers;
 use super::act::SyncContext;
-use super::start::{StartError, specification};
+use super::start::{StartError, find_specs};
 use super::worker::PodState;
 use crate::convert;
 use crate::cri::{CallError, image_spec};
@@ -30,7 +30,7 @@ pub(super) async fn ensure(
     name: &str,
     sync_context: &mut SyncContext,
 ) -> Result<(), StartError> {
-    let (spec, container) = specification(state, name)?;
+    let (spec, container) = find_specs(state, name)?;
     let image = container.image.as_deref().unwrap_or_default();
     let found =
         ensure_one(workers, entry, state, name, (image_spec(image), PullPolicy::of(container))).await?;
@@ -42,8 +42,8 @@ pub(super) async fn ensure(
         if !sync_context.volumes.contains_key(&mount.name) {
             let mut image = image_spec(reference);
             image.annotations.insert(IMAGE_VOLUME.to_owned(), "true".to_owned());
-            let wanted = (image, PullPolicy::of_volume(volume));
-            let found = ensure_one(workers, entry, state, name, wanted).await;
+            let requested = (image, PullPolicy::for_volume(volume));
+            let found = ensure_one(workers, entry, state, name, requested).await;
             let found =
                 found.map_err(|error| StartError { volume_image: Some(reference.to_owned()), ..error })?;
             sync_context.volumes.insert(mount.name.clone(), found);
@@ -58,12 +58,12 @@ async fn ensure_one(
     entry: &PodEntry,
     state: &PodState,
     name: &str,
-    (wanted, policy): (cri::ImageSpec, PullPolicy),
+    (requested, policy): (cri::ImageSpec, PullPolicy),
 ) -> Result<String, StartError> {
-    let image = wanted.image.as_str();
-    let (spec, _) = specification(state, name)?;
-    let event = |kind: Type, why: &str, message: String| {
-        workers.events.pod_event(&entry.id, state.path_of(name), kind, why, &message);
+    let image = requested.image.as_str();
+    let (spec, _) = find_specs(state, name)?;
+    let event = |kind: Type, reason: &str, message: String| {
+        workers.events.pod_event(&entry.id, state.field_path(name), kind, reason, &message);
     };
     if !image::is_valid(image) {
         let message = format!(
@@ -73,15 +73,15 @@ async fn ensure_one(
         return Err(StartError::new(reason::INVALID_IMAGE_NAME, message));
     }
     // The runtime is asked again and again for a container whose program it compiles. Its image was pulled before.
-    let compiles = state.memory.failures.get(name).is_some_and(|last| last.reason == reason::COMPILING);
-    if compiles && let Ok(Some(found)) = workers.runtime.image_status(image).await {
+    let is_compiling = state.memory.failures.get(name).is_some_and(|last| last.reason == reason::COMPILING);
+    if is_compiling && let Ok(Some(found)) = workers.runtime.image_status(image).await {
         return Ok(found.id);
     }
     // What has run here must start again without a link, and the registry is behind that link.
     let is_restart = state.containers.iter().any(|known| known.name == name);
-    let may_be_cut_off = workers.config.settings.autonomous || workers.node.is_alone();
+    let may_be_offline = workers.config.settings.autonomous || workers.node.is_standalone();
     let policy = match policy {
-        PullPolicy::Always if is_restart && may_be_cut_off => PullPolicy::IfNotPresent,
+        PullPolicy::Always if is_restart && may_be_offline => PullPolicy::IfNotPresent,
         other => other,
     };
     let present = match policy {
@@ -118,11 +118,15 @@ async fn ensure_one(
         }
         _ => {
             event(Type::Normal, "Pulling", format!("Pulling image \"{image}\""));
-            let begun = Instant::now();
-            let secrets = secrets(workers, entry, state, name).await;
-            match pull(workers, entry, state, spec, &wanted, secrets.logins(image)).await {
+            let started_at = Instant::now();
+            let secrets = fetch_pull_secrets(workers, entry, state, name).await;
+            match pull(workers, entry, state, spec, &requested, secrets.logins(image)).await {
                 Ok((found, took)) => {
-                    event(Type::Normal, "Pulled", pulled(workers, image, took, begun.elapsed()).await);
+                    event(
+                        Type::Normal,
+                        "Pulled",
+                        pulled_message(workers, image, took, started_at.elapsed()).await,
+                    );
                     Ok(found)
                 }
                 Err(error) => {
@@ -147,10 +151,10 @@ async fn may_use(
     if pulls.admits(id, image, &[]) {
         return true;
     }
-    let secrets = secrets(workers, entry, state, container).await;
-    let mut shown = secrets.unseen.clone();
-    shown.extend(secrets.logins(image).iter().map(|(login, secret)| HashedCredential::of(secret, login)));
-    pulls.admits(id, image, &shown)
+    let secrets = fetch_pull_secrets(workers, entry, state, container).await;
+    let mut presented = secrets.unavailable.clone();
+    presented.extend(secrets.logins(image).iter().map(|(login, secret)| HashedCredential::of(secret, login)));
+    pulls.admits(id, image, &presented)
 }
 
 /// Pulls with each login in turn, until one will do; without any, as anybody. With which, is noted.
@@ -164,22 +168,22 @@ async fn pull(
 ) -> Result<(String, Duration), CallError> {
     let (pulls, name) = (&workers.config.image_pulls, image.image.as_str());
     if !logins.is_empty() {
-        pulls.note(|pulls| pulls.begin(name));
+        pulls.update(|pulls| pulls.begin(name));
     }
     let mut logins = logins.into_iter();
     loop {
         let login = logins.next();
-        let proof = login.as_ref().map(|(login, secret)| HashedCredential::of(secret, login));
-        let shown = login.map(|(login, _)| auth(login));
+        let credential = login.as_ref().map(|(login, secret)| HashedCredential::of(secret, login));
+        let presented = login.map(|(login, _)| auth(login));
         let config = convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, 0);
-        match workers.runtime.pull_image(image.clone(), shown, config).await {
+        match workers.runtime.pull_image(image.clone(), presented, config).await {
             Ok((id, took)) => {
-                pulls.note(|pulls| pulls.succeed(name, &id, proof));
+                pulls.update(|pulls| pulls.succeed(name, &id, credential));
                 return Ok((id, took));
             }
             Err(error) if logins.as_slice().is_empty() => {
-                if proof.is_some() {
-                    pulls.note(|pulls| pulls.fail(name));
+                if credential.is_some() {
+                    pulls.update(|pulls| pulls.fail(name));
                 }
                 return Err(error);
             }
@@ -193,7 +197,7 @@ async fn pull(
 struct PullSecrets {
     found: Vec<Arc<Secret>>,
     /// Those that no API server could be asked for.
-    unseen: Vec<HashedCredential>,
+    unavailable: Vec<HashedCredential>,
 }
 
 impl PullSecrets {
@@ -205,20 +209,25 @@ impl PullSecrets {
 
 /// The pod's pull secrets; those of its ServiceAccount are among them since its admission. One that
 /// cannot be had is told and done without.
-async fn secrets(workers: &PodWorkers, entry: &PodEntry, state: &PodState, container: &str) -> PullSecrets {
+async fn fetch_pull_secrets(
+    workers: &PodWorkers,
+    entry: &PodEntry,
+    state: &PodState,
+    container: &str,
+) -> PullSecrets {
     // A first pull may share what other pods fetched; after a failure somebody may have fixed it.
-    let again = state.memory.failures.contains_key(container);
-    let since = if again { tokio::time::Instant::now() } else { state.since };
+    let is_retry = state.memory.failures.contains_key(container);
+    let since = if is_retry { tokio::time::Instant::now() } else { state.since };
     let (mut secrets, mut missing) = (PullSecrets::default(), Vec::new());
     let references = state.pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
     let names = references.map(|secret| secret.name.as_str()).filter(|name| !name.is_empty());
     for name in names.collect::<Vec<_>>() {
-        let wanted = BTreeSet::from([SourceRef::Secret(name.to_owned())]);
-        let found = match workers.objects.fetch(&entry.id, &wanted, since).await {
+        let requested = BTreeSet::from([SourceRef::Secret(name.to_owned())]);
+        let found = match workers.objects.fetch(&entry.id, &requested, since).await {
             Ok(sources) => sources.secrets.get(name).cloned().flatten(),
             Err(error) => {
                 if error.is_outage() {
-                    secrets.unseen.push(HashedCredential::unseen(&entry.id.namespace, name));
+                    secrets.unavailable.push(HashedCredential::name_only(&entry.id.namespace, name));
                 }
                 None
             }
@@ -248,7 +257,7 @@ fn auth(login: Login) -> cri::AuthConfig {
     }
 }
 
-async fn pulled(workers: &PodWorkers, image: &str, took: Duration, waited: Duration) -> String {
+async fn pulled_message(workers: &PodWorkers, image: &str, took: Duration, waited: Duration) -> String {
     let size = workers.runtime.image_status(image).await.ok().flatten().map_or(0, |image| image.size);
     format!(
         "Successfully pulled image \"{image}\" in {} ({} including waiting). Image size: {size} bytes.",

@@ -27,10 +27,10 @@ use crate::config::Config;
 use crate::cri::Runtime;
 use crate::events::EventRecorder;
 use crate::node_state::NodeState;
-use crate::objects::Objects;
-use crate::pods::{PodEntry, Pods};
+use crate::objects::ObjectFetcher;
+use crate::pods::{PodEntry, PodManager};
 use crate::probes::Prober;
-use crate::static_pods::Mirrors;
+use crate::static_pods::MirrorPods;
 use status::StatusWrites;
 use worker::Worker;
 
@@ -41,10 +41,10 @@ pub(crate) struct PodWorkers {
     pub(crate) runtime: Runtime,
     pub(crate) events: EventRecorder,
     pub(crate) node: Arc<NodeState>,
-    pub(crate) pods: Arc<Pods>,
+    pub(crate) pods: Arc<PodManager>,
     pub(crate) prober: Arc<Prober>,
-    pub(crate) mirrors: Arc<Mirrors>,
-    pub(crate) objects: Objects,
+    pub(crate) mirrors: Arc<MirrorPods>,
+    pub(crate) objects: ObjectFetcher,
     pub(crate) services: Informer<Service>,
     pub(crate) status_writes: StatusWrites,
     /// By the pods' uids.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use coracle_plan::kubelet::Volumes;
-use coracle_plan::kubelet::sources::{Sources, of_volumes};
-use coracle_plan::storage::claim::of_pod_volume;
+use coracle_plan::kubelet::sources::{Sources, volume_references};
+use coracle_plan::storage::claim::volume_claim_name;
 use k8s_openapi::api::core::v1::PodSpec;
 use tokio::task::JoinError;
 
@@ -22,7 +22,7 @@ pub(super) enum VolumesError {
     #[error(transparent)]
     Mount(#[from] MountError),
     #[error("setting up volumes was given up: {0}")]
-    Abandoned(#[from] JoinError),
+    Join(#[from] JoinError),
 }
 
 /// Sets up all volumes of a pod.
@@ -35,7 +35,7 @@ pub(super) async fn set_up(
     if spec.volumes.as_ref().is_none_or(Vec::is_empty) || !workers.config.has_machine() {
         return Ok(());
     }
-    let fetched = match workers.node.is_alone() {
+    let fetched = match workers.node.is_standalone() {
         true => Ok(None),
         false => volume_sources(workers, entry, state, spec).await.map(Some),
     };
@@ -47,11 +47,11 @@ pub(super) async fn set_up(
     };
     let (config, pod, facts) = (workers.config.clone(), state.pod.clone(), workers.node.facts());
     let uid = entry.id.uid.clone();
-    let work = tokio::task::spawn_blocking(move || match pod.spec.as_ref() {
+    let task = tokio::task::spawn_blocking(move || match pod.spec.as_ref() {
         Some(spec) => volumes::set_up(&config, &uid, &pod, spec, &facts, sources.as_ref()),
         None => Ok(()),
     });
-    Ok(work.await??)
+    Ok(task.await??)
 }
 
 /// What the pod's volumes are made of.
@@ -61,9 +61,9 @@ async fn volume_sources(
     state: &PodState,
     spec: &PodSpec,
 ) -> Result<Sources, FetchError> {
-    let (objects, tokens) = of_volumes(spec);
-    let again = state.refresh_at.is_some() || matches!(state.memory.volumes, Volumes::Failed(_));
-    let since = if again { tokio::time::Instant::now() } else { state.since };
+    let (objects, tokens) = volume_references(spec);
+    let bypass_cache = state.refresh_at.is_some() || matches!(state.memory.volumes, Volumes::Failed(_));
+    let since = if bypass_cache { tokio::time::Instant::now() } else { state.since };
     let mut sources = workers.objects.fetch(&entry.id, &objects, since).await?;
     let account = spec.service_account_name.as_deref().filter(|n| !n.is_empty());
     for token in tokens {
@@ -71,11 +71,11 @@ async fn volume_sources(
         sources.tokens.insert(token, text);
     }
     for volume in spec.volumes.iter().flatten() {
-        let Some(claim) = of_pod_volume(&state.pod, volume) else { continue };
+        let Some(claim) = volume_claim_name(&state.pod, volume) else { continue };
         if volumes::has_claim(&workers.config, &entry.id.uid, volume) {
             continue;
         }
-        let found = workers.objects.claimed(&entry.id, &claim).await?;
+        let found = workers.objects.bound_volume(&entry.id, &claim).await?;
         sources.volumes.insert(volume.name.clone(), Arc::new(found));
     }
     Ok(sources)

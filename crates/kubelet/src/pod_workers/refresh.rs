@@ -19,16 +19,16 @@ pub(super) async fn refresh(
 ) -> Result<(), CallError> {
     loop {
         if !state.complete {
-            state.found = Some(list(workers, &entry.id.uid).await?);
+            state.relisted = Some(list(workers, &entry.id.uid).await?);
             state.complete = true;
         }
-        if let Some(found) = state.found.clone() {
+        if let Some(found) = state.relisted.clone() {
             reconcile(workers, state, &found).await?;
-            state.found = None;
+            state.relisted = None;
         }
-        while let Some(id) = state.touched.first().cloned() {
+        while let Some(id) = state.stale_containers.first().cloned() {
             refresh_container(workers, state, &id, None).await?;
-            state.touched.remove(&id);
+            state.stale_containers.remove(&id);
         }
         // A container of an unknown sandbox asks for the lists; they settle it.
         if state.complete {
@@ -83,11 +83,11 @@ async fn add_termination_message(workers: &PodWorkers, state: &PodState, record:
         return;
     }
     let Some((id, container)) = PodId::of(&state.pod).zip(state.container(&record.name)) else { return };
-    let words = termination_message::of(&workers.config, &id, container, record).await;
-    if !words.is_empty() && !record.message.is_empty() {
+    let message = termination_message::read(&workers.config, &id, container, record).await;
+    if !message.is_empty() && !record.message.is_empty() {
         record.message.push_str(": ");
     }
-    record.message.push_str(&words);
+    record.message.push_str(&message);
 }
 
 /// Asks the runtime how a sandbox is now.

@@ -51,9 +51,15 @@ pub(super) async fn create(
         return Err(SandboxError::HostNetwork);
     }
     if attempt == 0 {
-        let vain = unsupported::without_effect(spec);
-        if !vain.is_empty() {
-            workers.events.pod_event(&entry.id, None, Type::Warning, reason::NOT_SUPPORTED, &vain.join("; "));
+        let ignored = unsupported::unsupported_fields(spec);
+        if !ignored.is_empty() {
+            workers.events.pod_event(
+                &entry.id,
+                None,
+                Type::Warning,
+                reason::NOT_SUPPORTED,
+                &ignored.join("; "),
+            );
         }
     }
     let handler = runtime_handler(workers, spec.runtime_class_name.as_deref()).await?;

@@ -7,7 +7,7 @@ use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_plan::kubelet::admission;
 use coracle_plan::kubelet::env::{EnvInput, environment, expand_all, visible_services};
 use coracle_plan::kubelet::field::Addresses;
-use coracle_plan::kubelet::sources::of_environment;
+use coracle_plan::kubelet::sources::env_references;
 use coracle_plan::kubelet::{ContainerPhase, Sandbox, Stop, reason};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
@@ -27,11 +27,11 @@ use crate::termination_message;
 use crate::volumes::{self, MountInput};
 
 /// How long a `postStart` hook may take. Kubernetes knows no limit; the pod's deletion ends it sooner.
-const HOOK_LIMIT: Duration = Duration::from_secs(24 * 3600);
+const POST_START_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a container waits for the Services, whose addresses its environment tells. Without an API
 /// server it starts without.
-const SERVICES_PATIENCE: Duration = Duration::from_secs(10);
+const SERVICE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a container could not be started: the reason of its waiting state, and more.
 #[derive(Debug)]
@@ -57,23 +57,23 @@ pub(super) async fn create(
     attempt: u32,
     sync_context: &mut SyncContext,
 ) -> Result<(), StartError> {
-    let (spec, container) = specification(state, name)?;
-    if let Some(why) = admission::root_refusal(&state.pod, container) {
-        return Err(config_error(why));
+    let (spec, container) = find_specs(state, name)?;
+    if let Some(reason) = admission::non_root_violation(&state.pod, container) {
+        return Err(config_error(reason));
     }
-    let sandbox = sandbox(state)?;
+    let sandbox = ready_sandbox(state)?;
     let environment = make_environment(workers, entry, state, sandbox, container, attempt).await?;
-    let (mut mounts, mut own_files) = (Vec::new(), Vec::new());
+    let (mut mounts, mut managed_files) = (Vec::new(), Vec::new());
     if workers.config.has_machine() {
         let input =
             MountInput { uid: &entry.id.uid, environment: &environment, images: &sync_context.volumes };
         mounts = volumes::mounts(&workers.config, spec, container, &input).map_err(config_error)?;
         let message = termination_message::mount(&workers.config, &entry.id.uid, container, attempt);
-        own_files.extend(message.map_err(config_error)?);
+        managed_files.extend(message.map_err(config_error)?);
         let facts = workers.node.facts();
         let addresses = sandbox.pod_ips(Some(spec), &facts);
         let hosts = hosts_file::mount(&workers.config, &entry.id, &state.pod, container, addresses);
-        own_files.extend(hosts.map_err(config_error)?);
+        managed_files.extend(hosts.map_err(config_error)?);
     }
     let expanded = |list: &Option<Vec<String>>| {
         let texts = expand_all(list.as_deref().unwrap_or_default(), &environment);
@@ -85,21 +85,21 @@ pub(super) async fn create(
         command: expanded(&container.command)?,
         args: expanded(&container.args)?,
         mounts,
-        own_files,
+        managed_files,
         environment,
     };
     let mut config = convert::container_config(&entry.id, spec, container, input);
-    config.devices = crate::devices::of_container(&workers.config.settings.devices, container);
+    config.devices = crate::devices::for_container(&workers.config.settings.devices, container);
     default_user(workers, &mut config).await?;
     let sandbox_config =
         convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, sandbox.attempt);
     let sandbox_id = sandbox.id.clone();
     let created = workers.runtime.create_container(&sandbox_id, config, sandbox_config).await;
     let id = created.map_err(|e| {
-        let why = if e.is_compiling() { reason::COMPILING } else { reason::CREATE_CONTAINER_ERROR };
-        StartError::new(why, e.to_string())
+        let reason = if e.is_compiling() { reason::COMPILING } else { reason::CREATE_CONTAINER_ERROR };
+        StartError::new(reason, e.to_string())
     })?;
-    workers.events.pod_event(&entry.id, state.path_of(name), Type::Normal, "Created", "Container created");
+    workers.events.pod_event(&entry.id, state.field_path(name), Type::Normal, "Created", "Container created");
     sync_context.created.insert(name.to_owned(), id);
     Ok(())
 }
@@ -131,29 +131,29 @@ pub(super) async fn start(
     sync_context: &mut SyncContext,
 ) -> Result<(), StartError> {
     let run_error = |e: &dyn ToString| StartError::new(reason::RUN_CONTAINER_ERROR, e.to_string());
-    let sandbox_id = sandbox(state)?.id.clone();
+    let sandbox_id = ready_sandbox(state)?.id.clone();
     let Some(id) = sync_context.created.remove(name) else {
         return Err(run_error(&"the container was not made"));
     };
     let started = workers.runtime.start_container(&id).await;
     // Whatever came of it, the container exists now.
-    let looked = refresh_container(workers, state, &id, Some(&sandbox_id)).await;
+    let refreshed = refresh_container(workers, state, &id, Some(&sandbox_id)).await;
     started.map_err(|e| run_error(&e))?;
-    looked.map_err(|e| run_error(&e))?;
-    workers.events.pod_event(&entry.id, state.path_of(name), Type::Normal, "Started", "Container started");
-    let ends =
+    refreshed.map_err(|e| run_error(&e))?;
+    workers.events.pod_event(&entry.id, state.field_path(name), Type::Normal, "Started", "Container started");
+    let exited =
         state.containers.iter().filter(|c| c.name == name && c.id != id && c.state == ContainerPhase::Exited);
-    let previous_end = ends.filter_map(|c| c.finished_at).max();
+    let previous_end = exited.filter_map(|c| c.finished_at).max();
     state.memory.started(name, previous_end, state.clock.now());
-    let given = state.container(name).and_then(|container| container.resources.clone());
-    state.memory.applied.insert(id.clone(), given.unwrap_or_default());
+    let resources = state.container(name).and_then(|container| container.resources.clone());
+    state.memory.applied.insert(id.clone(), resources.unwrap_or_default());
     state.memory.pod_applied = state.pod.spec.as_ref().and_then(|spec| spec.resources.clone());
-    after_start(workers, entry, state, name, &id).await
+    run_post_start(workers, entry, state, name, &id).await
 }
 
 /// Runs the container's `postStart` hook. A container whose hook fails is stopped, and restarted as
 /// its pod's policy says.
-async fn after_start(
+async fn run_post_start(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &mut PodState,
@@ -163,20 +163,23 @@ async fn after_start(
     let hook = state.container(name).and_then(|c| Some((c, c.lifecycle.as_ref()?.post_start.as_ref()?)));
     let Some((container, hook)) = hook else { return Ok(()) };
     let ip = state.ip_of(id);
-    let Err(why) = hooks::run(&workers.runtime, id, container, ip.as_deref(), hook, HOOK_LIMIT).await else {
+    let Err(reason) =
+        hooks::run(&workers.runtime, id, container, ip.as_deref(), hook, POST_START_TIMEOUT).await
+    else {
         return Ok(());
     };
     // Whoever reads events need not be told what a command printed or a server answered.
-    tracing::warn!(pod = %entry.id.name, container = %name, %why, "a postStart hook failed");
+    tracing::warn!(pod = %entry.id.name, container = %name, why = %reason, "a postStart hook failed");
     let event = "FailedPostStartHook";
-    workers.events.pod_event(&entry.id, state.path_of(name), Type::Warning, event, "PostStartHook failed");
-    let (container, why) = (name.to_owned(), event.to_owned());
-    let stop = Stop { id: id.to_owned(), container, grace_s: state.grace_s(), after: Vec::new(), why };
+    workers.events.pod_event(&entry.id, state.field_path(name), Type::Warning, event, "PostStartHook failed");
+    let (container, reason) = (name.to_owned(), event.to_owned());
+    let stop =
+        Stop { id: id.to_owned(), container, grace_s: state.grace_s(), after: Vec::new(), message: reason };
     let stopped = stop_containers(workers, entry, state, &[stop]).await;
     stopped.map_err(|error| StartError::new(reason::RUN_CONTAINER_ERROR, error.to_string()))
 }
 
-pub(super) fn specification<'a>(
+pub(super) fn find_specs<'a>(
     state: &'a PodState,
     name: &str,
 ) -> Result<(&'a PodSpec, &'a Container), StartError> {
@@ -188,7 +191,7 @@ pub(super) fn specification<'a>(
 }
 
 /// The sandbox that containers are made in.
-fn sandbox(state: &PodState) -> Result<&Sandbox, StartError> {
+fn ready_sandbox(state: &PodState) -> Result<&Sandbox, StartError> {
     let ready = state.sandboxes.iter().filter(|s| s.ready);
     ready
         .max_by_key(|s| s.attempt)
@@ -203,12 +206,13 @@ async fn make_environment(
     container: &Container,
     attempt: u32,
 ) -> Result<Vec<(String, String)>, StartError> {
-    let objects = of_environment(container);
+    let objects = env_references(container);
     // A first start may share what other pods fetched; later ones see changes since.
-    let again = attempt > 0 || state.memory.failures.contains_key(&container.name);
-    let since = if again { tokio::time::Instant::now() } else { state.since };
+    let bypass_cache = attempt > 0 || state.memory.failures.contains_key(&container.name);
+    let since = if bypass_cache { tokio::time::Instant::now() } else { state.since };
     let (config, uid, name) = (&workers.config, &entry.id.uid, &container.name);
-    if let Some(saved) = workers.node.is_alone().then(|| checkpoint::environment(config, uid, name)).flatten()
+    if let Some(saved) =
+        workers.node.is_standalone().then(|| checkpoint::environment(config, uid, name)).flatten()
     {
         return Ok(saved);
     }
@@ -222,7 +226,7 @@ async fn make_environment(
     if let Some(spec) = &state.pod.spec {
         sources.env_files = volumes::env_files(config, uid, spec, container);
     }
-    if tokio::time::timeout(SERVICES_PATIENCE, workers.services.synced()).await.is_err() {
+    if tokio::time::timeout(SERVICE_SYNC_TIMEOUT, workers.services.synced()).await.is_err() {
         tracing::warn!(pod = %entry.id.name, container = %name, "starts without variables of Services");
     }
     let namespace = entry.id.namespace.as_str();
@@ -234,7 +238,7 @@ async fn make_environment(
     let visible = visible_services(services.iter().map(|s| &**s), namespace, links);
     let facts = workers.node.facts();
     let hostname = identity::kernel_hostname(config, &entry.id, &state.pod);
-    let made = environment(EnvInput {
+    let resolved = environment(EnvInput {
         pod: &state.pod,
         container,
         node: &facts,
@@ -246,7 +250,7 @@ async fn make_environment(
     .map_err(config_error)?;
     // Also the variables of Services cannot be made again by a node that starts alone.
     if !objects.is_empty() || config.outlives_masters {
-        checkpoint::save_environment(config, uid, name, &made);
+        checkpoint::save_environment(config, uid, name, &resolved);
     }
-    Ok(made)
+    Ok(resolved)
 }

@@ -17,13 +17,13 @@ use serde::Deserialize;
 use tokio::sync::Semaphore;
 
 use super::PodWorkers;
-use crate::api_call::{ApiError, within};
+use crate::api_call::{ApiError, with_timeout};
 use crate::checkpoint;
 use crate::identity::PodId;
 use crate::pods::PodEntry;
 
 /// Limit of one write.
-const WRITE_LIMIT: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Status writes of all pods at the same time; more wait their turn.
 const WRITES_MAX: usize = 32;
@@ -42,7 +42,7 @@ impl Default for StatusWrites {
 pub(super) enum StatusError {
     /// The last write failed so, and it is not time for the next one.
     #[error("{0}")]
-    Waiting(String),
+    BackingOff(String),
     #[error(transparent)]
     Api(#[from] ApiError),
     #[error(transparent)]
@@ -58,7 +58,7 @@ pub(super) struct ReportedStatus {
     /// The uid of the mirror pod that it was written to.
     mirror: Option<String>,
     /// Whether the next start of the kubelet will know the pod without an API server.
-    is_kept: bool,
+    is_checkpointed: bool,
 }
 
 impl ReportedStatus {
@@ -87,47 +87,47 @@ impl ReportedStatus {
         workers: &PodWorkers,
         entry: &PodEntry,
         pod: &Pod,
-        wanted: PodStatus,
+        desired: PodStatus,
     ) -> Result<(), StatusError> {
         let now = workers.config.clock.now();
-        let waiting = self.failure.as_ref().filter(|f| f.waits(now));
+        let waiting = self.failure.as_ref().filter(|f| f.is_backing_off(now));
         if let Some(failure) = waiting {
-            return Err(StatusError::Waiting(failure.message.clone()));
+            return Err(StatusError::BackingOff(failure.message.clone()));
         }
         let mut uid = entry.id.uid.clone();
         if is_static(pod) {
             match workers.mirrors.ensure(pod).await {
-                Ok(mirror) => uid = self.take_mirror(&mirror),
-                Err(error) => return Err(self.failed(error, now)),
+                Ok(mirror) => uid = self.adopt_mirror(&mirror),
+                Err(error) => return Err(self.record_failure(error, now)),
             }
         }
-        let patch = status_patch(&uid, &self.newest(pod), &wanted);
+        let patch = status_patch(&uid, &self.newest(pod), &desired);
         let Some(patch) = patch? else {
             self.failure = None;
             return Ok(());
         };
-        let _turn = workers.status_writes.0.acquire().await;
-        let answer = send(workers, &entry.id, patch);
-        let error = match within(WRITE_LIMIT, answer).await {
+        let _permit = workers.status_writes.0.acquire().await;
+        let response = send_patch(workers, &entry.id, patch);
+        let error = match with_timeout(WRITE_TIMEOUT, response).await {
             Ok((stored, json)) => {
-                let is_kept = workers.config.has_machine()
+                let should_checkpoint = workers.config.has_machine()
                     && !is_static(pod)
-                    && !stored.is_over(wanted.phase.as_deref());
+                    && !stored.is_terminal_or_deleted(desired.phase.as_deref());
                 let is_first = self.newest(pod).start_time.is_none();
-                self.version = number(stored.resource_version.as_deref());
+                self.version = parse_version(stored.resource_version.as_deref());
                 // What others have changed meanwhile comes with the pod itself.
-                self.status = wanted;
+                self.status = desired;
                 self.failure = None;
-                self.is_kept |= is_kept;
-                if is_kept && is_first {
+                self.is_checkpointed |= should_checkpoint;
+                if should_checkpoint && is_first {
                     // A small new file is written sooner than another thread is woken for it.
                     checkpoint::save_pod(&workers.config, &uid, &json);
-                } else if is_kept {
+                } else if should_checkpoint {
                     // To replace one may take its time.
                     let config = workers.config.clone();
-                    let keep = move || checkpoint::save_pod(&config, &uid, &json);
+                    let save = move || checkpoint::save_pod(&config, &uid, &json);
                     // Only a panic or the end of the process keeps it from being done.
-                    let _ = tokio::task::spawn_blocking(keep).await;
+                    let _ = tokio::task::spawn_blocking(save).await;
                 }
                 return Ok(());
             }
@@ -135,23 +135,23 @@ impl ReportedStatus {
             Err(error) if error.code() == Some(404) => return Ok(()),
             Err(error) => error,
         };
-        if !self.is_kept && !is_static(pod) {
+        if !self.is_checkpointed && !is_static(pod) {
             // The API server went away before it told what it stores: what it told last must do.
             let json = serde_json::to_string(pod)?;
             checkpoint::save_pod(&workers.config, &uid, &json);
-            self.is_kept = true;
+            self.is_checkpointed = true;
         }
-        Err(self.failed(error, workers.config.clock.now()))
+        Err(self.record_failure(error, workers.config.clock.now()))
     }
 
-    fn failed(&mut self, error: ApiError, now: Timestamp) -> StatusError {
+    fn record_failure(&mut self, error: ApiError, now: Timestamp) -> StatusError {
         let failure = Failure::after(self.failure.as_ref(), API, "FailedStatus", error.to_string(), now);
         self.failure = Some(failure);
         error.into()
     }
 
     /// What is stored of a static pod is its mirror's; the uid of that.
-    fn take_mirror(&mut self, mirror: &Pod) -> String {
+    fn adopt_mirror(&mut self, mirror: &Pod) -> String {
         // Also of the version that this kubelet has made: others may have had a part in it.
         if self.version <= version(mirror) || self.mirror != mirror.metadata.uid {
             self.version = version(mirror);
@@ -163,29 +163,33 @@ impl ReportedStatus {
 }
 
 /// Sends a patch of a pod's status; what is read of the pod as it is stored then, and all its JSON.
-async fn send(workers: &PodWorkers, id: &PodId, patch: StatusPatch) -> Result<(Stored, String), kube::Error> {
+async fn send_patch(
+    workers: &PodWorkers,
+    id: &PodId,
+    patch: StatusPatch,
+) -> Result<(StoredMeta, String), kube::Error> {
     let pods = Request::new(Pod::url_path(&(), Some(&id.namespace)));
     let patch = Patch::Strategic(patch);
     let request = pods.patch_subresource("status", &id.name, &PatchParams::default(), &patch);
     let json = workers.client.request_text(request.map_err(kube::Error::BuildRequest)?).await?;
-    let stored = Stored::of(&json).map_err(kube::Error::SerdeError)?;
+    let stored = StoredMeta::parse(&json).map_err(kube::Error::SerdeError)?;
     Ok((stored, json))
 }
 
 /// What is read of a pod that was written, which is in its metadata.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Stored {
+struct StoredMeta {
     resource_version: Option<String>,
     deletion_timestamp: Option<Time>,
 }
 
-impl Stored {
+impl StoredMeta {
     /// Reads the JSON of a pod, as a rule no further than its metadata.
-    fn of(json: &str) -> serde_json::Result<Self> {
+    fn parse(json: &str) -> serde_json::Result<Self> {
         #[derive(Deserialize)]
         struct Whole {
-            metadata: Stored,
+            metadata: StoredMeta,
         }
         match json.split_once(r#""metadata":"#) {
             // They are the pod's own: nothing but the pod itself has begun before them.
@@ -197,17 +201,17 @@ impl Stored {
     }
 
     /// Whether it has ended by its phase, or is about to: the next start need not know it.
-    fn is_over(&self, phase: Option<&str>) -> bool {
+    fn is_terminal_or_deleted(&self, phase: Option<&str>) -> bool {
         matches!(phase, Some("Succeeded" | "Failed")) || self.deletion_timestamp.is_some()
     }
 }
 
 fn version(pod: &Pod) -> u64 {
-    number(pod.metadata.resource_version.as_deref())
+    parse_version(pod.metadata.resource_version.as_deref())
 }
 
 /// A resourceVersion as a number; Kubernetes promises that they compare so.
-fn number(version: Option<&str>) -> u64 {
+fn parse_version(version: Option<&str>) -> u64 {
     version.and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 
@@ -223,7 +227,7 @@ mod tests {
         for (version, message) in [("4", None), ("5", Some("another's"))] {
             let metadata = json!({"uid": "m", "resourceVersion": version});
             let mirror = json!({"metadata": metadata, "status": {"message": "another's"}});
-            written.take_mirror(&serde_json::from_value(mirror).unwrap());
+            written.adopt_mirror(&serde_json::from_value(mirror).unwrap());
             assert_eq!(written.status.message.as_deref(), message, "{version}");
         }
     }
@@ -238,8 +242,8 @@ mod tests {
             ("{}", Some("Failed"), true),
             (deleted, Some("Running"), true),
         ] {
-            let stored = Stored::of(&format!(r#"{{"metadata":{metadata}}}"#)).unwrap();
-            assert_eq!(stored.is_over(phase), is_over, "{metadata} {phase:?}");
+            let stored = StoredMeta::parse(&format!(r#"{{"metadata":{metadata}}}"#)).unwrap();
+            assert_eq!(stored.is_terminal_or_deleted(phase), is_over, "{metadata} {phase:?}");
         }
     }
 
@@ -250,7 +254,7 @@ mod tests {
             r#"{"kind": "Pod", "metadata": {"resourceVersion": "7"}}"#,
             r#"{"spec":{"metadata":{"resourceVersion":"1"}},"metadata":{"resourceVersion":"7"}}"#,
         ] {
-            assert_eq!(Stored::of(pod).unwrap().resource_version.as_deref(), Some("7"), "{pod}");
+            assert_eq!(StoredMeta::parse(pod).unwrap().resource_version.as_deref(), Some("7"), "{pod}");
         }
     }
 }

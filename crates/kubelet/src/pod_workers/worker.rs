@@ -10,10 +10,10 @@ use coracle_client::events::Type;
 use coracle_clock::Clock;
 use coracle_plan::kubelet::backoff::{API, Failure, add_seconds};
 use coracle_plan::kubelet::probe::{ContainerProbes, ProbeKind, Timing};
-use coracle_plan::kubelet::sources::{is_changing, refresh_after_s};
+use coracle_plan::kubelet::sources::{has_dynamic_volumes, refresh_after_s};
 use coracle_plan::kubelet::static_pod::is_static;
 use coracle_plan::kubelet::{
-    Action, ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, GRACE_DEFAULT_S, Memory, Plan,
+    Action, ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, GRACE_DEFAULT_S, Plan, PodSyncState,
     PodView, Sandbox, Volumes, containers, ephemeral, field_path, plan, reason, resize,
 };
 use coracle_plan::scheduler::resources::Resources;
@@ -31,7 +31,7 @@ use crate::probes::ProbeKey;
 /// that a plan which never comes to an end cannot spin.
 const ROUNDS_MAX: usize = 32;
 /// The rest after an action that failed without a back-off of its own, in seconds.
-const STUCK_PAUSE_S: i64 = 2;
+const RETRY_DELAY_S: i64 = 2;
 /// How long actions may take before the status is written without their outcome.
 const INTERIM_DELAY: Duration = Duration::from_secs(1);
 
@@ -46,16 +46,16 @@ pub(super) struct PodState {
     pub(super) clock: Clock,
     pub(super) pod: Arc<Pod>,
     pub(super) ephemeral: Vec<Container>,
-    pub(super) gone: bool,
+    pub(super) deleted: bool,
     /// When this kubelet first saw the pod.
     pub(super) since: Instant,
     pub(super) sandboxes: Vec<Sandbox>,
     pub(super) containers: Vec<ContainerRecord>,
-    pub(super) memory: Memory,
+    pub(super) memory: PodSyncState,
     /// False when an interrupted call may have left something that is not known here.
     pub(super) complete: bool,
-    pub(super) found: Option<RuntimePod>,
-    pub(super) touched: BTreeSet<String>,
+    pub(super) relisted: Option<RuntimePod>,
+    pub(super) stale_containers: BTreeSet<String>,
     /// Containers that are being stopped or have been.
     pub(super) stopping: BTreeSet<String>,
     /// When the contents of the volumes are to be looked at again.
@@ -63,29 +63,29 @@ pub(super) struct PodState {
 }
 
 /// How a worker comes to rest.
-enum Rest {
+enum SyncResult {
     /// Nothing is left of the pod.
     Finished,
     /// Until something happens, or this time.
-    Until(Option<Timestamp>),
+    Idle(Option<Timestamp>),
 }
 
 impl Worker {
     pub(super) fn new(entry: &PodEntry, clock: Clock) -> Self {
         let pod = Arc::clone(&entry.observed().pod);
-        let memory = Memory { first_seen: Some(entry.first_seen), ..Memory::default() };
+        let memory = PodSyncState { first_seen: Some(entry.first_seen), ..PodSyncState::default() };
         let state = PodState {
             ephemeral: pod.spec.as_ref().map(ephemeral).unwrap_or_default(),
             clock,
-            gone: false,
+            deleted: false,
             since: entry.since,
             sandboxes: Vec::new(),
             containers: Vec::new(),
             memory,
             // What there is of a static pod is not in any list that comes with it.
             complete: !is_static(&pod),
-            found: None,
-            touched: BTreeSet::new(),
+            relisted: None,
+            stale_containers: BTreeSet::new(),
             stopping: BTreeSet::new(),
             refresh_at: None,
             pod,
@@ -97,16 +97,16 @@ impl Worker {
 /// Works for one pod until its inbox is empty and nothing is to be done.
 pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
     if let Some(fake) = &workers.config.fake {
-        fake.give_way().await;
+        fake.throttle().await;
     }
     let worker = workers.worker(&entry);
     let mut worker = worker.lock().await;
     while let Some(update) = entry.take_update() {
         worker.state.apply(update);
-        let rest = Box::pin(sync(&workers, &entry, &mut worker)).await;
+        let result = Box::pin(sync(&workers, &entry, &mut worker)).await;
         publish(&entry, &worker.state);
-        let until = match rest {
-            Rest::Finished => {
+        let until = match result {
+            SyncResult::Finished => {
                 remove_logs(&workers, &entry).await;
                 if is_static(&worker.state.pod) {
                     workers.mirrors.remove(&worker.state.pod).await;
@@ -114,7 +114,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
                 workers.forget(&entry.id.uid);
                 return;
             }
-            Rest::Until(until) => until,
+            SyncResult::Idle(until) => until,
         };
         schedule_probes(&workers, &entry, &worker.state);
         workers.pods.wake_after(&entry.id.uid, until.map(|at| workers.config.clock.until(at)));
@@ -127,48 +127,48 @@ async fn remove_logs(workers: &PodWorkers, entry: &PodEntry) {
         return;
     }
     let dir = entry.id.log_dir(&workers.config.log_dir);
-    let work = tokio::task::spawn_blocking(move || files::remove_pod(&dir));
-    if let Ok(Err(error)) = work.await {
+    let task = tokio::task::spawn_blocking(move || files::remove_pod(&dir));
+    if let Ok(Err(error)) = task.await {
         tracing::warn!(pod = %entry.id.name, %error, "logs stay until the next start");
     }
 }
 
-async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Rest {
+async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> SyncResult {
     let Worker { state, written } = worker;
     for _ in 0..ROUNDS_MAX {
         if let Err(error) = refresh::refresh(workers, entry, state).await {
             tracing::debug!(pod = %entry.id.name, %error, "the runtime cannot be asked");
-            return Rest::Until(Some(add_seconds(state.clock.now(), STUCK_PAUSE_S)));
+            return SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)));
         }
-        state.begin_probes();
+        state.init_probes();
         let next = next_plan(workers, state, written);
-        announce(workers, entry, state, &next);
+        record_events(workers, entry, state, &next);
         publish(entry, state);
         if next.finished {
-            return Rest::Finished;
+            return SyncResult::Finished;
         }
         if next.actions.is_empty() {
-            return settle(workers, entry, state, written, next).await;
+            return report_status(workers, entry, state, written, next).await;
         }
-        if !perform(workers, entry, state, written, &next).await {
-            return Rest::Until(Some(add_seconds(state.clock.now(), STUCK_PAUSE_S)));
+        if !execute_plan(workers, entry, state, written, &next).await {
+            return SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)));
         }
         if entry.has_update() {
-            return Rest::Until(None);
+            return SyncResult::Idle(None);
         }
     }
     tracing::warn!(pod = %entry.id.name, "a pod's plan does not come to an end");
-    Rest::Until(Some(add_seconds(state.clock.now(), STUCK_PAUSE_S)))
+    SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)))
 }
 
 fn next_plan(workers: &PodWorkers, state: &mut PodState, written: &ReportedStatus) -> Plan {
     let now = state.clock.now();
     let due = state.refresh_at.is_some_and(|at| at <= now);
-    if due && !state.is_ending() && state.memory.volumes == Volumes::Mounted {
+    if due && !state.is_terminating() && state.memory.volumes == Volumes::Mounted {
         state.memory.volumes = Volumes::Unmounted;
     }
     if let Some(spec) = &state.pod.spec {
-        state.memory.notice_restart(spec, &state.containers, now);
+        state.memory.observe_restart_all(spec, &state.containers, now);
     }
     let (facts, nothing) = (workers.node.facts(), Resources::default());
     let status: Cow<'_, _> = written.newest(&state.pod);
@@ -176,25 +176,25 @@ fn next_plan(workers: &PodWorkers, state: &mut PodState, written: &ReportedStatu
         pod: &state.pod,
         ephemeral: &state.ephemeral,
         others: &nothing,
-        gone: state.gone,
+        gone: state.deleted,
         status: &status,
         node: &facts,
         sandboxes: &state.sandboxes,
         containers: &state.containers,
-        memory: &state.memory,
+        state: &state.memory,
         now,
     };
     let uid = state.pod.metadata.uid.as_deref().unwrap_or_default();
-    let others = resize::is_wanted(&view).then(|| workers.pods.requests_of_others(uid));
+    let others = resize::is_requested(&view).then(|| workers.pods.requests_of_others(uid));
     let mut next = plan(&PodView { others: others.as_ref().unwrap_or(&nothing), ..view });
-    let mounted = state.memory.volumes == Volumes::Mounted && !state.is_ending();
+    let mounted = state.memory.volumes == Volumes::Mounted && !state.is_terminating();
     let refresh = state.refresh_at.filter(|_| mounted);
     next.requeue_at = earliest(next.requeue_at, refresh);
     next
 }
 
 /// Executes a plan's actions; false when one failed that has no back-off of its own.
-async fn perform(
+async fn execute_plan(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &mut PodState,
@@ -218,10 +218,10 @@ async fn perform(
     // itself, shall not interrupt it.
     let interruptible = !next.actions.contains(&Action::DeletePod);
     let outcome = {
-        let mut work = Box::pin(act::act(workers, entry, state, &next.actions));
+        let mut task = Box::pin(act::execute(workers, entry, state, &next.actions));
         tokio::select! {
             biased;
-            done = &mut work => Some(done),
+            done = &mut task => Some(done),
             _ = urgent.changed(), if interruptible => None,
             () = tokio::time::sleep(INTERIM_DELAY) => {
                 let report = async {
@@ -232,7 +232,7 @@ async fn perform(
                     }
                 };
                 tokio::select! {
-                    done = async { tokio::join!(&mut work, report).0 } => Some(done),
+                    done = async { tokio::join!(&mut task, report).0 } => Some(done),
                     _ = urgent.changed(), if interruptible => None,
                 }
             }
@@ -246,13 +246,13 @@ async fn perform(
 }
 
 /// Writes the status, unless it is about to change again.
-async fn settle(
+async fn report_status(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &mut PodState,
     written: &mut ReportedStatus,
     next: Plan,
-) -> Rest {
+) -> SyncResult {
     let hold = next.hold_until.filter(|at| *at > state.clock.now());
     let mut until = earliest(next.requeue_at, hold);
     if let (None, Some(status)) = (hold, next.status)
@@ -261,12 +261,12 @@ async fn settle(
         tracing::debug!(pod = %entry.id.name, %error, "the status cannot be written");
         until = earliest(until, written.retry_at());
     }
-    Rest::Until(until)
+    SyncResult::Idle(until)
 }
 
-fn announce(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, next: &Plan) {
+fn record_events(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, next: &Plan) {
     for event in &next.events {
-        let path = state.path_of(&event.container);
+        let path = state.field_path(&event.container);
         let kind = if event.is_warning { Type::Warning } else { Type::Normal };
         workers.events.pod_event(&entry.id, path, kind, event.reason, &event.message);
         state.memory.announced.insert(event.container.clone(), event.until);
@@ -292,7 +292,7 @@ fn schedule_probes(workers: &PodWorkers, entry: &PodEntry, state: &PodState) {
     for record in state.containers.iter().filter(|c| c.state == ContainerPhase::Running) {
         let Some(probes) = state.memory.probes.get(&record.id) else { continue };
         let Some(container) = state.container(&record.name) else { continue };
-        for kind in ProbeKind::ALL.into_iter().filter(|kind| probes.wants(*kind)) {
+        for kind in ProbeKind::ALL.into_iter().filter(|kind| probes.should_run(*kind)) {
             let Some(probe) = kind.of(container) else { continue };
             let first = Timing::of(probe).next_run(record.started_at.unwrap_or(record.created_at), None);
             let key = ProbeKey { uid: entry.id.uid.clone(), container_id: record.id.clone(), kind };
@@ -305,17 +305,17 @@ impl PodState {
     fn apply(&mut self, update: PodUpdate) {
         if let Some(pod) = update.pod {
             // As in Kubernetes, an edit of the pod also brings in what its volumes show of other objects.
-            if is_edited(&self.pod, &pod) && pod.spec.as_ref().is_some_and(is_changing) {
+            if is_edited(&self.pod, &pod) && pod.spec.as_ref().is_some_and(has_dynamic_volumes) {
                 self.refresh_at = self.refresh_at.map(|_| self.clock.now());
             }
             self.ephemeral = pod.spec.as_ref().map(ephemeral).unwrap_or_default();
             self.pod = pod;
         }
-        self.gone |= update.gone;
-        if update.found.is_some() {
-            self.found = update.found;
+        self.deleted |= update.deleted;
+        if update.relisted.is_some() {
+            self.relisted = update.relisted;
         }
-        self.touched.extend(update.touched);
+        self.stale_containers.extend(update.stale_containers);
         self.memory.prune |= update.prune;
         if update.eviction.is_some() {
             self.memory.eviction = update.eviction;
@@ -333,7 +333,7 @@ impl PodState {
     }
 
     /// Opens the books of containers that have begun to run.
-    fn begin_probes(&mut self) {
+    fn init_probes(&mut self) {
         self.memory.retain_probes(&self.containers);
         self.memory.applied.retain(|id, _| self.containers.iter().any(|c| c.id == *id));
         self.stopping.retain(|id| self.containers.iter().any(|c| c.id == *id));
@@ -365,7 +365,7 @@ impl PodState {
     }
 
     /// Where events about a container point.
-    pub(super) fn path_of(&self, name: &str) -> Option<String> {
+    pub(super) fn field_path(&self, name: &str) -> Option<String> {
         let spec = self.pod.spec.as_ref()?;
         let kind = containers(spec).find(|(_, c)| c.name == name).map(|(kind, _)| kind);
         let is_ephemeral = self.ephemeral.iter().any(|container| container.name == name);
@@ -385,8 +385,8 @@ impl PodState {
         spec.and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(GRACE_DEFAULT_S)
     }
 
-    fn is_ending(&self) -> bool {
-        self.gone || self.pod.metadata.deletion_timestamp.is_some()
+    fn is_terminating(&self) -> bool {
+        self.deleted || self.pod.metadata.deletion_timestamp.is_some()
     }
 
     /// Notes that the pod's object could not be deleted.
@@ -400,12 +400,12 @@ impl PodState {
     }
 
     /// Whether the deletion of the pod's object has failed and waits for its next attempt.
-    pub(super) fn delete_is_waiting(&self) -> bool {
-        matches!(&self.memory.delete, ApiDelete::Failed(f) if f.waits(self.clock.now()))
+    pub(super) fn delete_is_backing_off(&self) -> bool {
+        matches!(&self.memory.delete, ApiDelete::Failed(f) if f.is_backing_off(self.clock.now()))
     }
 
     /// Notes that the volumes have been set up just now.
-    pub(super) fn mounted(&mut self) {
+    pub(super) fn mark_mounted(&mut self) {
         self.memory.volumes = Volumes::Mounted;
         let after_s = self.pod.spec.as_ref().and_then(refresh_after_s);
         self.refresh_at = after_s.map(|after_s| add_seconds(self.clock.now(), after_s));

@@ -8,30 +8,30 @@ use coracle_plan::scheduler::resources::Resources;
 
 /// Requests by the uids of pods, and their sum.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct Allocations {
     by_pod: HashMap<String, Resources>,
     sum: Resources,
     /// The ports of the host that pods have, of those that have any.
     ports: HashMap<String, Vec<HostPort>>,
     /// Pods that were turned away: they ask in vain.
-    refused: HashSet<String>,
+    rejected: HashSet<String>,
 }
 
-impl Ledger {
+impl Allocations {
     /// Notes what a pod asks for; `None` once it is over. It has no ports until [`Self::hold`] says so.
     pub(super) fn set(&mut self, uid: &str, requests: Option<Resources>) {
         self.ports.remove(uid);
         if let Some(old) = self.by_pod.remove(uid) {
             self.sum.subtract(&old);
         }
-        if let Some(new) = requests.filter(|_| !self.refused.contains(uid)) {
+        if let Some(new) = requests.filter(|_| !self.rejected.contains(uid)) {
             self.sum.add(&new);
             self.by_pod.insert(uid.to_owned(), new);
         }
     }
 
     /// Notes which ports of the host a pod has.
-    pub(super) fn hold(&mut self, uid: &str, ports: Vec<HostPort>) {
+    pub(super) fn set_ports(&mut self, uid: &str, ports: Vec<HostPort>) {
         if !ports.is_empty() && self.by_pod.contains_key(uid) {
             self.ports.insert(uid.to_owned(), ports);
         }
@@ -43,14 +43,14 @@ impl Ledger {
     }
 
     /// A pod does not run here, whatever it asks for.
-    pub(super) fn refuse(&mut self, uid: &str) {
-        self.refused.insert(uid.to_owned());
+    pub(super) fn reject(&mut self, uid: &str) {
+        self.rejected.insert(uid.to_owned());
         self.set(uid, None);
     }
 
     /// A pod is gone.
     pub(super) fn forget(&mut self, uid: &str) {
-        self.refused.remove(uid);
+        self.rejected.remove(uid);
         self.set(uid, None);
     }
 
@@ -70,18 +70,18 @@ mod tests {
     #[test]
     fn the_sum_follows_the_pods() {
         let cpu = |milli_cpu: i64| Resources { milli_cpu, ..Resources::default() };
-        let mut ledger = Ledger::default();
+        let mut ledger = Allocations::default();
         ledger.set("a", Some(cpu(100)));
         ledger.set("b", Some(cpu(20)));
         ledger.set("b", Some(cpu(30)));
         assert_eq!(ledger.others("a"), (cpu(30), 1));
         assert_eq!(ledger.others("new"), (cpu(130), 2));
-        ledger.refuse("b");
+        ledger.reject("b");
         ledger.set("b", Some(cpu(30)));
         assert_eq!(ledger.others("new"), (cpu(100), 1));
         let port = HostPort { ip: String::new(), protocol: "TCP".to_owned(), port: 80 };
-        ledger.hold("a", vec![port.clone()]);
-        ledger.hold("b", vec![port.clone()]);
+        ledger.set_ports("a", vec![port.clone()]);
+        ledger.set_ports("b", vec![port.clone()]);
         assert_eq!(ledger.ports_of_others("new").collect::<Vec<_>>(), [&port]);
         assert_eq!(ledger.ports_of_others("a").count(), 0);
         ledger.forget("a");

@@ -31,15 +31,15 @@ use crate::events::EventRecorder;
 use crate::identity::PodId;
 use crate::node_state::NodeState;
 use crate::timers::Timers;
-use ledger::Ledger;
+use ledger::Allocations;
 
 /// All pods of the node by uid.
-pub(crate) struct Pods {
+pub(crate) struct PodManager {
     config: Arc<Config>,
     events: EventRecorder,
     node: Arc<NodeState>,
     entries: Mutex<HashMap<String, Arc<PodEntry>>>,
-    ledger: Mutex<Ledger>,
+    allocations: Mutex<Allocations>,
     timers: Timers<String>,
     /// Pods that have updates and no worker.
     queue: mpsc::UnboundedSender<Arc<PodEntry>>,
@@ -105,15 +105,15 @@ struct Inbox {
 #[derive(Default)]
 pub(crate) struct PodUpdate {
     pub(crate) pod: Option<Arc<Pod>>,
-    pub(crate) gone: bool,
-    pub(crate) found: Option<RuntimePod>,
-    pub(crate) touched: BTreeSet<String>,
+    pub(crate) deleted: bool,
+    pub(crate) relisted: Option<RuntimePod>,
+    pub(crate) stale_containers: BTreeSet<String>,
     pub(crate) probes: Vec<ProbeResult>,
     pub(crate) eviction: Option<Eviction>,
     pub(crate) prune: bool,
 }
 
-impl Pods {
+impl PodManager {
     /// No pods yet; and the queue of those that need a worker.
     pub(crate) fn new(
         config: Arc<Config>,
@@ -121,21 +121,21 @@ impl Pods {
         node: Arc<NodeState>,
     ) -> (Self, mpsc::UnboundedReceiver<Arc<PodEntry>>) {
         let (queue, queued) = mpsc::unbounded_channel();
-        let (entries, ledger) = (Mutex::default(), Mutex::default());
-        (Self { config, events, node, entries, ledger, timers: Timers::new(), queue }, queued)
+        let (entries, allocations) = (Mutex::default(), Mutex::default());
+        (Self { config, events, node, entries, allocations, timers: Timers::new(), queue }, queued)
     }
 
     /// Applies a change of the pods bound to this node.
-    pub(crate) fn changed(&self, change: &Change<Pod>, start: &mut HashMap<String, RuntimePod>) {
+    pub(crate) fn handle_change(&self, change: &Change<Pod>, start: &mut HashMap<String, RuntimePod>) {
         match change {
             Change::Added(pod) => self.upsert(pod, start),
             Change::Updated { old, new } => {
                 if old.metadata.uid != new.metadata.uid {
-                    self.removed(old);
+                    self.handle_delete(old);
                 }
                 self.upsert(new, start);
             }
-            Change::Deleted(pod) => self.removed(pod),
+            Change::Deleted(pod) => self.handle_delete(pod),
         }
     }
 
@@ -154,82 +154,86 @@ impl Pods {
             entry
         });
         drop(entries);
-        let found = start.remove(&id.uid);
-        let refusal = self.enter(&id, pod, is_new && found.is_none());
+        let listed = start.remove(&id.uid);
+        let rejection = self.admit(&id, pod, is_new && listed.is_none());
         let urgent = entry.is_urgent(pod);
         self.update(&entry, urgent, |update| {
             update.pod = Some(Arc::clone(pod));
-            if found.is_some() {
-                update.found = found;
+            if listed.is_some() {
+                update.relisted = listed;
             }
-            if refusal.is_some() {
-                update.eviction = refusal;
+            if rejection.is_some() {
+                update.eviction = rejection;
             }
         });
     }
 
     /// Notes what a pod asks for; why it cannot be here, if it has just come. For critical pods there is
     /// always room.
-    fn enter(&self, id: &PodId, pod: &Pod, is_new: bool) -> Option<Eviction> {
+    fn admit(&self, id: &PodId, pod: &Pod, is_new: bool) -> Option<Eviction> {
         let spec = pod.spec.as_ref().filter(|_| !is_terminal(pod));
         let requests = spec.map(pod_requests);
         let ports = spec.map(host_ports).unwrap_or_default();
-        let has_begun = pod.status.as_ref().is_some_and(|status| status.start_time.is_some());
+        let has_started = pod.status.as_ref().is_some_and(|status| status.start_time.is_some());
         let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
-        let mut ledger = self.ledger.lock();
-        let refusal = requests.as_ref().filter(|_| is_new && !has_begun).and_then(|asks| {
+        let mut allocations = self.allocations.lock();
+        let rejection = requests.as_ref().filter(|_| is_new && !has_started).and_then(|requested| {
             let facts = self.node.facts();
-            let (others, pods) = ledger.others(&id.uid);
+            let (others, pods) = allocations.others(&id.uid);
             let pods_max = usize::try_from(self.config.pods_max).unwrap_or(usize::MAX);
-            let no_room = if priority < CRITICAL_PRIORITY {
-                admission::refusal(asks, &others, pods, pods_max, &facts)
+            let insufficient = if priority < CRITICAL_PRIORITY {
+                admission::resource_rejection(requested, &others, pods, pods_max, &facts)
             } else {
                 None
             };
-            let misfit = || admission::failed_predicate(pod, &ports, ledger.ports_of_others(&id.uid), &facts);
-            let no_device = || crate::devices::refusal(&self.config.settings.devices, asks, &others);
-            no_room.or_else(no_device).or_else(misfit).or_else(|| admission::forbidden(spec?))
+            let failed_predicate =
+                || admission::failed_predicate(pod, &ports, allocations.ports_of_others(&id.uid), &facts);
+            let no_device = || crate::devices::rejection(&self.config.settings.devices, requested, &others);
+            insufficient
+                .or_else(no_device)
+                .or_else(failed_predicate)
+                .or_else(|| admission::sysctl_rejection(spec?))
         });
-        ledger.set(&id.uid, requests);
-        ledger.hold(&id.uid, ports);
-        if let Some(Eviction { reason, message, .. }) = &refusal {
-            ledger.refuse(&id.uid);
-            drop(ledger);
+        allocations.set(&id.uid, requests);
+        allocations.set_ports(&id.uid, ports);
+        if let Some(Eviction { reason, message, .. }) = &rejection {
+            allocations.reject(&id.uid);
+            drop(allocations);
             self.events.pod_event(id, None, Type::Warning, reason, message);
         }
-        refusal
+        rejection
     }
 
-    fn removed(&self, pod: &Pod) {
+    fn handle_delete(&self, pod: &Pod) {
         let Some(uid) = pod.metadata.uid.as_deref() else { return };
-        self.ledger.lock().forget(uid);
+        self.allocations.lock().forget(uid);
         if let Some(entry) = self.get(uid) {
-            self.update(&entry, true, |update| update.gone = true);
+            self.update(&entry, true, |update| update.deleted = true);
         }
     }
 
     /// Records a complete list of what the runtime has; the uids that belong to no pod.
-    pub(crate) fn relisted(&self, mut found: HashMap<String, RuntimePod>) -> Vec<String> {
+    pub(crate) fn handle_relist(&self, mut listed: HashMap<String, RuntimePod>) -> Vec<String> {
         for entry in self.all() {
-            let found = found.remove(&entry.id.uid).unwrap_or_default();
-            if !entry.observed().agrees(&found) {
-                self.update(&entry, false, |update| update.found = Some(found));
+            let listed = listed.remove(&entry.id.uid).unwrap_or_default();
+            if !entry.observed().matches(&listed) {
+                self.update(&entry, false, |update| update.relisted = Some(listed));
             }
         }
-        found.into_keys().collect()
+        listed.into_keys().collect()
     }
 
     /// Something happened to a container.
-    pub(crate) fn touched(&self, uid: &str, container_id: &str) {
+    pub(crate) fn handle_container_event(&self, uid: &str, container_id: &str) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |update| {
-                update.touched.insert(container_id.to_owned());
+                update.stale_containers.insert(container_id.to_owned());
             });
         }
     }
 
     /// A probe has run.
-    pub(crate) fn probed(&self, uid: &str, result: ProbeResult) {
+    pub(crate) fn handle_probe_result(&self, uid: &str, result: ProbeResult) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |update| update.probes.push(result));
         }
@@ -244,7 +248,7 @@ impl Pods {
 
     /// What the node's other pods ask for.
     pub(crate) fn requests_of_others(&self, uid: &str) -> Resources {
-        self.ledger.lock().others(uid).0
+        self.allocations.lock().others(uid).0
     }
 
     /// Has a pod ended by its node.
@@ -268,10 +272,10 @@ impl Pods {
 
     /// The newest pod of this name.
     pub(crate) fn find(&self, namespace: &str, name: &str) -> Option<Arc<PodEntry>> {
-        let mut found: Vec<_> =
+        let mut listed: Vec<_> =
             self.all().into_iter().filter(|e| e.id.namespace == namespace && e.id.name == name).collect();
-        found.sort_by_key(|e| e.observed().pod.metadata.creation_timestamp.as_ref().map(|t| t.0));
-        found.pop()
+        listed.sort_by_key(|e| e.observed().pod.metadata.creation_timestamp.as_ref().map(|t| t.0));
+        listed.pop()
     }
 
     /// Every pod.
@@ -380,15 +384,15 @@ impl PodEntry {
 
 impl ObservedPod {
     /// Whether the runtime's lists hold nothing new.
-    fn agrees(&self, found: &RuntimePod) -> bool {
+    fn matches(&self, listed: &RuntimePod) -> bool {
         let sandboxes: BTreeSet<(&str, bool)> =
             self.sandboxes.iter().map(|s| (s.id.as_str(), s.ready)).collect();
         let containers: HashMap<&str, ContainerPhase> =
             self.containers.iter().map(|c| (c.id.as_str(), c.state)).collect();
         let found_sandboxes: BTreeSet<(&str, bool)> =
-            found.sandboxes.iter().map(|(id, ready)| (id.as_str(), *ready)).collect();
+            listed.sandboxes.iter().map(|(id, ready)| (id.as_str(), *ready)).collect();
         let found_containers: HashMap<&str, ContainerPhase> =
-            found.containers.iter().map(|(id, _, state)| (id.as_str(), *state)).collect();
+            listed.containers.iter().map(|(id, _, state)| (id.as_str(), *state)).collect();
         sandboxes == found_sandboxes && containers == found_containers
     }
 }

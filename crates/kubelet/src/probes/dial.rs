@@ -30,18 +30,18 @@ pub(crate) enum DialError {
 
 impl std::fmt::Display for DialError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Self::Refused(why) | Self::Failed(why) | Self::Unavailable(why)) = self;
-        f.write_str(why)
+        let (Self::Refused(message) | Self::Failed(message) | Self::Unavailable(message)) = self;
+        f.write_str(message)
     }
 }
 
 impl DialError {
     /// What this means for a probe that was doing `what`.
-    pub(super) fn outcome(self, what: &str) -> Outcome {
+    pub(super) fn outcome(self, context: &str) -> Outcome {
         match self {
-            Self::Refused(message) => Outcome::Refused(format!("{what}: {message}")),
-            Self::Failed(message) => Outcome::Failure(format!("{what}: {message}")),
-            Self::Unavailable(message) => Outcome::Unknown(format!("{what}: {message}")),
+            Self::Refused(message) => Outcome::Refused(format!("{context}: {message}")),
+            Self::Failed(message) => Outcome::Failure(format!("{context}: {message}")),
+            Self::Unavailable(message) => Outcome::Unknown(format!("{context}: {message}")),
         }
     }
 }
@@ -58,12 +58,12 @@ pub(crate) async fn dial(runtime: &Runtime, host: &str, port: u16) -> Result<Box
             }
             Err(error) => Err(DialError::Failed(error.to_string())),
         },
-        Err(status) => Err(refusal(&status)),
+        Err(status) => Err(dial_error(&status)),
     }
 }
 
 /// The first line that `host:port` answers to `data`; `None` when the runtime has no network of its own.
-pub(super) async fn ask(
+pub(super) async fn request_first_line(
     runtime: &Runtime,
     host: &str,
     port: u16,
@@ -72,20 +72,20 @@ pub(super) async fn ask(
     let open = network::DialOpen { address: host.to_owned(), port: u32::from(port), ..Default::default() };
     let request = network::AskRequest { open: Some(open), data: data.into() };
     match runtime.network().ask(request).await {
-        Ok(answer) => Ok(Some(answer.into_inner().line)),
+        Ok(response) => Ok(Some(response.into_inner().line)),
         Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        Err(status) => Err(refusal(&status)),
+        Err(status) => Err(dial_error(&status)),
     }
 }
 
 /// What a refused dial means. The network says by the code whether somebody was there.
-fn refusal(status: &tonic::Status) -> DialError {
+fn dial_error(status: &tonic::Status) -> DialError {
     let message = status.message().to_owned();
-    let said = message.to_lowercase();
-    if said.contains("refused") {
+    let lowercase = message.to_lowercase();
+    if lowercase.contains("refused") {
         return DialError::Refused("connect: connection refused".to_owned());
     }
-    if said.contains("unreachable") {
+    if lowercase.contains("unreachable") {
         return DialError::Failed("connect: no route to host".to_owned());
     }
     match status.code() {

@@ -12,12 +12,12 @@ use crate::cri::Runtime;
 /// Asks for `service` at `host:port`.
 pub(super) async fn probe(runtime: &Runtime, service: &str, host: &str, port: u16) -> Outcome {
     match dial(runtime, host, port).await {
-        Ok(stream) => ask(stream, service, &format!("{host}:{port}")).await,
+        Ok(stream) => check(stream, service, &format!("{host}:{port}")).await,
         Err(error) => error.outcome(&format!("dial tcp {host}:{port}")),
     }
 }
 
-async fn ask(stream: Box<dyn Connection>, service: &str, address: &str) -> Outcome {
+async fn check(stream: Box<dyn Connection>, service: &str, address: &str) -> Outcome {
     let channel = match coracle_cri::connect_over(stream).await {
         Ok(channel) => channel,
         Err(error) => {
@@ -26,15 +26,15 @@ async fn ask(stream: Box<dyn Connection>, service: &str, address: &str) -> Outco
     };
     let request = HealthCheckRequest { service: service.to_owned() };
     match HealthClient::new(channel).check(request).await {
-        Ok(answer) => match answer.get_ref().status() {
+        Ok(response) => match response.get_ref().status() {
             ServingStatus::Serving => Outcome::Success,
             status => {
                 Outcome::Failure(format!("service unhealthy (responded with {:?})", status.as_str_name()))
             }
         },
         Err(status) if status.code() == Code::Unimplemented => {
-            let why = status.message();
-            Outcome::Failure(format!("this server does not implement the grpc health protocol: {why}"))
+            let message = status.message();
+            Outcome::Failure(format!("this server does not implement the grpc health protocol: {message}"))
         }
         Err(status) => {
             Outcome::Failure(format!("rpc error: code = {:?}: {}", status.code(), status.message()))
@@ -78,7 +78,7 @@ mod tests {
             let incoming = tokio_stream::once(Ok::<_, std::io::Error>(far));
             let server = tonic::transport::Server::builder().add_service(HealthServer::new(Named));
             let server = tokio::spawn(server.serve_with_incoming(incoming));
-            assert_eq!(ask(Box::new(near), service, "pod:1").await, expected);
+            assert_eq!(check(Box::new(near), service, "pod:1").await, expected);
             server.abort();
         }
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coracle_pki::tls::credulous_client;
+use coracle_pki::tls::insecure_client;
 use http::header::{ACCEPT, CONNECTION, HOST, HeaderName, HeaderValue, LOCATION, USER_AGENT};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Empty};
@@ -15,7 +15,7 @@ use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use tokio_rustls::TlsConnector;
 
 use super::Outcome;
-use super::dial::{Connection, DialError, ask, dial};
+use super::dial::{Connection, DialError, dial, request_first_line};
 use super::place::HttpTarget;
 use crate::cri::Runtime;
 
@@ -31,9 +31,9 @@ pub(super) async fn probe(runtime: &Runtime, action: &HTTPGetAction, host: &str,
     match get(runtime, action, host, port).await {
         // Its first line does not say where to.
         Ok(status) if status.is_redirection() => {
-            follow(runtime, action, HttpTarget::of(action, host, port)).await
+            follow_redirects(runtime, action, HttpTarget::of(action, host, port)).await
         }
-        Ok(status) => judge(status),
+        Ok(status) => status_outcome(status),
         Err(outcome) => outcome,
     }
 }
@@ -48,70 +48,75 @@ pub(crate) async fn get(
     host: &str,
     port: u16,
 ) -> Result<StatusCode, Outcome> {
-    let place = HttpTarget::of(action, host, port);
-    let request = request(action, &place).map_err(invalid)?;
-    if !place.is_secret
-        && let Some(line) =
-            ask(runtime, host, port, head(&request)).await.map_err(|error| undialled(&place, error))?
+    let target = HttpTarget::of(action, host, port);
+    let request = request(action, &target).map_err(invalid)?;
+    if !target.is_https
+        && let Some(line) = request_first_line(runtime, host, port, encode_head(&request))
+            .await
+            .map_err(|error| dial_failure(&target, error))?
     {
-        return status(&line).map_err(|why| failure(&place, why));
+        return parse_status(&line).map_err(|why| failure(&target, why));
     }
-    let stream = connect(runtime, &place).await?;
-    let answer = send(stream, request).await.map_err(|error| failure(&place, error))?;
-    Ok(answer.status)
+    let stream = connect(runtime, &target).await?;
+    let response = send(stream, request).await.map_err(|error| failure(&target, error))?;
+    Ok(response.status)
 }
 
 /// Asks again, and follows redirects within the host. One that leads elsewhere is an answer, of which an
 /// event tells: what others say is not the container's health.
-async fn follow(runtime: &Runtime, action: &HTTPGetAction, mut place: HttpTarget) -> Outcome {
+async fn follow_redirects(runtime: &Runtime, action: &HTTPGetAction, mut target: HttpTarget) -> Outcome {
     for _ in 0..=REDIRECTS_MAX {
-        let answer = match all(runtime, action, &place).await {
-            Ok(answer) => answer,
+        let response = match fetch(runtime, action, &target).await {
+            Ok(response) => response,
             Err(outcome) => return outcome,
         };
-        if !answer.status.is_redirection() {
-            return judge(answer.status);
+        if !response.status.is_redirection() {
+            return status_outcome(response.status);
         }
-        match answer.location.and_then(|location| place.to(&location)) {
-            Some(next) if next.host == place.host => place = next,
+        match response.location.and_then(|location| target.resolve(&location)) {
+            Some(next) if next.host == target.host => target = next,
             _ => {
-                let message = format!("Probe terminated redirects, Response body: {}", answer.body);
+                let message = format!("Probe terminated redirects, Response body: {}", response.body);
                 return Outcome::Warning(message);
             }
         }
     }
-    failure(&place, format!("stopped after {REDIRECTS_MAX} redirects"))
+    failure(&target, format!("stopped after {REDIRECTS_MAX} redirects"))
 }
 
-async fn all(runtime: &Runtime, action: &HTTPGetAction, place: &HttpTarget) -> Result<Answer, Outcome> {
-    let request = request(action, place).map_err(invalid)?;
-    let stream = connect(runtime, place).await?;
-    send(stream, request).await.map_err(|error| failure(place, error))
+async fn fetch(
+    runtime: &Runtime,
+    action: &HTTPGetAction,
+    target: &HttpTarget,
+) -> Result<ProbeResponse, Outcome> {
+    let request = request(action, target).map_err(invalid)?;
+    let stream = connect(runtime, target).await?;
+    send(stream, request).await.map_err(|error| failure(target, error))
 }
 
-async fn connect(runtime: &Runtime, place: &HttpTarget) -> Result<Box<dyn Connection>, Outcome> {
-    let dialled = dial(runtime, &place.host, place.port).await;
-    let stream = dialled.map_err(|error| undialled(place, error))?;
-    if !place.is_secret {
+async fn connect(runtime: &Runtime, target: &HttpTarget) -> Result<Box<dyn Connection>, Outcome> {
+    let dialled = dial(runtime, &target.host, target.port).await;
+    let stream = dialled.map_err(|error| dial_failure(target, error))?;
+    if !target.is_https {
         return Ok(stream);
     }
-    encrypted(stream, &place.host).await.map_err(|why| failure(place, why))
+    connect_tls(stream, &target.host).await.map_err(|why| failure(target, why))
 }
 
 fn invalid(error: http::Error) -> Outcome {
     Outcome::Unknown(format!("the request is invalid: {error}"))
 }
 
-fn undialled(place: &HttpTarget, error: DialError) -> Outcome {
-    error.outcome(&format!("Get \"{}\": dial tcp {}:{}", place.url(), place.host, place.port))
+fn dial_failure(target: &HttpTarget, error: DialError) -> Outcome {
+    error.outcome(&format!("Get \"{}\": dial tcp {}:{}", target.url(), target.host, target.port))
 }
 
-fn failure(place: &HttpTarget, why: impl Display) -> Outcome {
-    Outcome::Failure(format!("Get \"{}\": {why}", place.url()))
+fn failure(target: &HttpTarget, error: impl Display) -> Outcome {
+    Outcome::Failure(format!("Get \"{}\": {error}", target.url()))
 }
 
 /// A request without a body, as it goes over the wire.
-fn head(request: &Request<Empty<Bytes>>) -> Vec<u8> {
+fn encode_head(request: &Request<Empty<Bytes>>) -> Vec<u8> {
     let mut head = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri()).into_bytes();
     for (name, value) in request.headers() {
         head.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
@@ -122,7 +127,7 @@ fn head(request: &Request<Empty<Bytes>>) -> Vec<u8> {
 
 /// Why an answer has no status.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum AnswerError {
+enum StatusLineError {
     #[error("EOF")]
     Missing,
     #[error("malformed HTTP response {0:?}")]
@@ -141,20 +146,20 @@ enum TlsError {
 }
 
 /// The status that an answer begins with.
-fn status(line: &[u8]) -> Result<StatusCode, AnswerError> {
+fn parse_status(line: &[u8]) -> Result<StatusCode, StatusLineError> {
     if line.is_empty() {
-        return Err(AnswerError::Missing);
+        return Err(StatusLineError::Missing);
     }
-    let mut answer = httparse::Response::new(&mut []);
+    let mut response = httparse::Response::new(&mut []);
     // Only the first line is there, which is enough.
-    let parsed = answer.parse(line);
-    let code = answer.code.filter(|_| parsed.is_ok()).and_then(|code| StatusCode::from_u16(code).ok());
-    code.ok_or_else(|| AnswerError::Malformed(String::from_utf8_lossy(line).trim_end().to_owned()))
+    let parsed = response.parse(line);
+    let code = response.code.filter(|_| parsed.is_ok()).and_then(|code| StatusCode::from_u16(code).ok());
+    code.ok_or_else(|| StatusLineError::Malformed(String::from_utf8_lossy(line).trim_end().to_owned()))
 }
 
 /// The same stream under TLS. Whose certificate it is does not matter to a probe.
-async fn encrypted(stream: Box<dyn Connection>, host: &str) -> Result<Box<dyn Connection>, TlsError> {
-    let tls = credulous_client(None)?;
+async fn connect_tls(stream: Box<dyn Connection>, host: &str) -> Result<Box<dyn Connection>, TlsError> {
+    let tls = insecure_client(None)?;
     let name = ServerName::try_from(host.to_owned())?;
     let connected = TlsConnector::from(Arc::new(tls)).connect(name, stream).await;
     connected.map(|stream| Box::new(stream) as Box<dyn Connection>).map_err(TlsError::Handshake)
@@ -162,14 +167,17 @@ async fn encrypted(stream: Box<dyn Connection>, host: &str) -> Result<Box<dyn Co
 
 /// An answer, as far as probes look at it.
 #[derive(Debug)]
-struct Answer {
+struct ProbeResponse {
     status: StatusCode,
     location: Option<String>,
     /// Of redirects, which events show; otherwise it is of no interest.
     body: String,
 }
 
-async fn send(stream: Box<dyn Connection>, request: Request<Empty<Bytes>>) -> Result<Answer, hyper::Error> {
+async fn send(
+    stream: Box<dyn Connection>,
+    request: Request<Empty<Bytes>>,
+) -> Result<ProbeResponse, hyper::Error> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let exchange = async {
         let response = sender.send_request(request).await?;
@@ -186,7 +194,11 @@ async fn send(stream: Box<dyn Connection>, request: Request<Empty<Bytes>>) -> Re
             }
         }
         bytes.truncate(BODY_BYTES_MAX);
-        Ok::<_, hyper::Error>(Answer { status, location, body: String::from_utf8_lossy(&bytes).into_owned() })
+        Ok::<_, hyper::Error>(ProbeResponse {
+            status,
+            location,
+            body: String::from_utf8_lossy(&bytes).into_owned(),
+        })
     };
     tokio::pin!(exchange);
     tokio::pin!(connection);
@@ -200,7 +212,7 @@ async fn send(stream: Box<dyn Connection>, request: Request<Empty<Bytes>>) -> Re
     }
 }
 
-fn judge(status: StatusCode) -> Outcome {
+fn status_outcome(status: StatusCode) -> Outcome {
     if status.is_success() {
         Outcome::Success
     } else {
@@ -208,8 +220,8 @@ fn judge(status: StatusCode) -> Outcome {
     }
 }
 
-fn request(action: &HTTPGetAction, place: &HttpTarget) -> Result<Request<Empty<Bytes>>, http::Error> {
-    let HttpTarget { host, port, path, .. } = place;
+fn request(action: &HTTPGetAction, target: &HttpTarget) -> Result<Request<Empty<Bytes>>, http::Error> {
+    let HttpTarget { host, port, path, .. } = target;
     let mut request = Request::get(path.as_str()).body(Empty::new())?;
     let headers = request.headers_mut();
     headers.insert(HOST, HeaderValue::try_from(format!("{host}:{port}"))?);
@@ -245,11 +257,11 @@ mod tests {
 
     #[test]
     fn the_first_line_has_the_status() {
-        assert_eq!(status(b"HTTP/1.1 204 No Content\r\n"), Ok(StatusCode::NO_CONTENT));
-        assert_eq!(status(b"HTTP/1.0 503\r\n"), Ok(StatusCode::SERVICE_UNAVAILABLE));
-        assert_eq!(status(b""), Err(AnswerError::Missing));
-        assert_eq!(status(b"220 smtp\r\n"), Err(AnswerError::Malformed("220 smtp".to_owned())));
-        assert!(status(b"HTTP/1.1 2").is_err());
+        assert_eq!(parse_status(b"HTTP/1.1 204 No Content\r\n"), Ok(StatusCode::NO_CONTENT));
+        assert_eq!(parse_status(b"HTTP/1.0 503\r\n"), Ok(StatusCode::SERVICE_UNAVAILABLE));
+        assert_eq!(parse_status(b""), Err(StatusLineError::Missing));
+        assert_eq!(parse_status(b"220 smtp\r\n"), Err(StatusLineError::Malformed("220 smtp".to_owned())));
+        assert!(parse_status(b"HTTP/1.1 2").is_err());
     }
 
     #[tokio::test]
@@ -267,7 +279,7 @@ mod tests {
         let tls = coracle_pki::tls::server_as(&identity, None, &terms).unwrap();
         let (near, far) = tokio::io::duplex(4096);
         let server = tokio::spawn(tokio_rustls::TlsAcceptor::from(Arc::new(tls)).accept(far));
-        let client = encrypted(Box::new(near), "10.0.0.1").await;
+        let client = connect_tls(Box::new(near), "10.0.0.1").await;
         assert!(server.await.unwrap().is_ok());
         assert!(client.is_ok());
     }
@@ -282,14 +294,14 @@ mod tests {
             let server = tokio::spawn(async move {
                 let mut buffer = [0; 1024];
                 let _ = far.read(&mut buffer).await.unwrap();
-                let answer = format!("HTTP/1.1 {line}\r\ncontent-length: 0\r\n\r\n");
-                far.write_all(answer.as_bytes()).await.unwrap();
+                let response = format!("HTTP/1.1 {line}\r\ncontent-length: 0\r\n\r\n");
+                far.write_all(response.as_bytes()).await.unwrap();
                 far
             });
             let action: HTTPGetAction = serde_json::from_value(json!({"port": 80})).unwrap();
             let request = request(&action, &HttpTarget::of(&action, "10.0.0.1", 80)).unwrap();
-            let answer = send(Box::new(near), request).await.unwrap();
-            assert_eq!(judge(answer.status), expected);
+            let response = send(Box::new(near), request).await.unwrap();
+            assert_eq!(status_outcome(response.status), expected);
             drop(server.await.unwrap());
         }
     }
@@ -300,14 +312,14 @@ mod tests {
         let server = tokio::spawn(async move {
             let mut buffer = [0; 1024];
             let _ = far.read(&mut buffer).await.unwrap();
-            let answer = b"HTTP/1.1 302 Found\r\nlocation: /ready\r\ncontent-length: 5\r\n\r\nthere";
-            far.write_all(answer).await.unwrap();
+            let response = b"HTTP/1.1 302 Found\r\nlocation: /ready\r\ncontent-length: 5\r\n\r\nthere";
+            far.write_all(response).await.unwrap();
             far
         });
         let action = HTTPGetAction::default();
         let request = request(&action, &HttpTarget::of(&action, "10.0.0.1", 80)).unwrap();
-        let answer = send(Box::new(near), request).await.unwrap();
-        assert_eq!((answer.location.as_deref(), answer.body.as_str()), (Some("/ready"), "there"));
+        let response = send(Box::new(near), request).await.unwrap();
+        assert_eq!((response.location.as_deref(), response.body.as_str()), (Some("/ready"), "there"));
         drop(server.await.unwrap());
     }
 }

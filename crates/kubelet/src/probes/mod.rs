@@ -29,7 +29,7 @@ pub(crate) use http::get as http_get;
 use crate::cri::Runtime;
 use crate::events::EventRecorder;
 use crate::identity::PodId;
-use crate::pods::{PodEntry, Pods, ProbeResult};
+use crate::pods::{PodEntry, PodManager, ProbeResult};
 use crate::timers::Timers;
 
 /// Probes running at the same time; more wait their turn.
@@ -60,9 +60,9 @@ pub(crate) enum Outcome {
 pub(crate) struct Prober {
     runtime: Runtime,
     events: EventRecorder,
-    pods: Arc<Pods>,
+    pods: Arc<PodManager>,
     clock: Clock,
-    begun: Instant,
+    started_at: Instant,
     timers: Timers<ProbeKey>,
     /// Probes that have a timer or are running, with what they found last.
     active: Mutex<HashMap<ProbeKey, Option<bool>>>,
@@ -70,29 +70,29 @@ pub(crate) struct Prober {
     refusals: Mutex<HashMap<ProbeKey, u32>>,
     /// How often each probe came out how.
     counts: Mutex<BTreeMap<(ProbeKey, &'static str), u64>>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Prober {
-    pub(crate) fn new(runtime: Runtime, events: EventRecorder, pods: Arc<Pods>, clock: Clock) -> Self {
+    pub(crate) fn new(runtime: Runtime, events: EventRecorder, pods: Arc<PodManager>, clock: Clock) -> Self {
         Self {
             runtime,
             events,
             pods,
             clock,
-            begun: Instant::now(),
+            started_at: Instant::now(),
             timers: Timers::new(),
             active: Mutex::new(HashMap::new()),
             refusals: Mutex::new(HashMap::new()),
             counts: Mutex::new(BTreeMap::new()),
-            turns: Arc::new(Semaphore::new(RUNNING_MAX)),
+            permits: Arc::new(Semaphore::new(RUNNING_MAX)),
         }
     }
 
     /// Sets a probe's first run unless it has one set already.
     pub(crate) fn ensure(&self, key: ProbeKey, first: Duration) {
-        if let Entry::Vacant(place) = self.active.lock().entry(key.clone()) {
-            place.insert(None);
+        if let Entry::Vacant(slot) = self.active.lock().entry(key.clone()) {
+            slot.insert(None);
             self.timers.set(key, first);
         }
     }
@@ -108,27 +108,27 @@ impl Prober {
                     continue;
                 }
             };
-            let Ok(turn) = Arc::clone(&self.turns).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else { return };
             let prober = Arc::clone(&self);
             tokio::spawn(async move {
                 run_one(&prober, key).await;
-                drop(turn);
+                drop(permit);
             });
         }
     }
 
     /// Whether a result can change anything: one that is as the last was, and has held since, cannot.
-    fn is_news(&self, key: &ProbeKey, success: bool, verdict: Option<bool>) -> bool {
+    fn should_report(&self, key: &ProbeKey, success: bool, verdict: Option<bool>) -> bool {
         let last = self.active.lock().get_mut(key).and_then(|last| last.replace(success));
         last != Some(success) || verdict != Some(success)
     }
 
     /// The pause before a probe's next run. Probes run together, at whole seconds: what the first has
     /// woken is awake for all.
-    fn pause(&self, period: Duration) -> Duration {
-        let since_second = Duration::from_nanos((self.begun.elapsed() + period).subsec_nanos().into());
-        let pause = period.saturating_sub(since_second);
-        if pause < period / 2 { pause + Duration::from_secs(1) } else { pause }
+    fn next_delay(&self, period: Duration) -> Duration {
+        let since_second = Duration::from_nanos((self.started_at.elapsed() + period).subsec_nanos().into());
+        let delay = period.saturating_sub(since_second);
+        if delay < period / 2 { delay + Duration::from_secs(1) } else { delay }
     }
 
     fn stop(&self, key: &ProbeKey) {
@@ -159,12 +159,12 @@ impl Prober {
     }
 
     /// The pause before the next try of a refused probe while its container warms up.
-    fn warm_up(&self, key: &ProbeKey, age_ms: i64) -> Option<Duration> {
+    fn warm_up_delay(&self, key: &ProbeKey, age_ms: i64) -> Option<Duration> {
         let mut refusals = self.refusals.lock();
         let attempt = refusals.entry(key.clone()).or_default();
-        let pause_ms = warm_up_ms(*attempt, age_ms)?;
+        let delay_ms = warm_up_ms(*attempt, age_ms)?;
         *attempt += 1;
-        u64::try_from(pause_ms).ok().map(Duration::from_millis)
+        u64::try_from(delay_ms).ok().map(Duration::from_millis)
     }
 }
 
@@ -190,16 +190,16 @@ async fn run_one(prober: &Prober, key: ProbeKey) {
     if prober.clock.last_jump().is_some() && early > Duration::from_secs(1) {
         return prober.timers.set(key, early);
     }
-    let outcome = attempt(prober, &key, &target, &timing).await;
+    let outcome = execute(prober, &key, &target, &timing).await;
     let now = prober.clock.now();
     let period = Duration::from_secs(u64::try_from(timing.period_s).unwrap_or(1));
     let age_ms = now.as_millisecond().saturating_sub(target.started_at.as_millisecond());
     if matches!(outcome, Outcome::Refused(_))
         && timing.initial_delay_s == 0
         && key.kind != ProbeKind::Liveness
-        && let Some(pause) = prober.warm_up(&key, age_ms)
+        && let Some(delay) = prober.warm_up_delay(&key, age_ms)
     {
-        prober.timers.set(key, pause);
+        prober.timers.set(key, delay);
         return;
     }
     let result = match &outcome {
@@ -211,38 +211,38 @@ async fn run_one(prober: &Prober, key: ProbeKey) {
     let success = match outcome {
         Outcome::Success => Some(true),
         Outcome::Warning(message) => {
-            tell(prober, &entry, &key, &target, ("ProbeWarning", "warning"), &message);
+            record_event(prober, &entry, &key, &target, ("ProbeWarning", "warning"), &message);
             Some(true)
         }
         Outcome::Failure(message) | Outcome::Refused(message) => {
-            tell(prober, &entry, &key, &target, ("Unhealthy", "failed"), &message);
+            record_event(prober, &entry, &key, &target, ("Unhealthy", "failed"), &message);
             Some(false)
         }
         Outcome::Unknown(message) => {
-            tell(prober, &entry, &key, &target, ("Unhealthy", "errored"), &message);
+            record_event(prober, &entry, &key, &target, ("Unhealthy", "errored"), &message);
             None
         }
     };
     if let Some(success) = success
-        && prober.is_news(&key, success, entry.observed().verdict(&key.container_id, key.kind))
+        && prober.should_report(&key, success, entry.observed().verdict(&key.container_id, key.kind))
     {
         let result = ProbeResult { container_id: key.container_id.clone(), kind: key.kind, success };
-        prober.pods.probed(&key.uid, result);
+        prober.pods.handle_probe_result(&key.uid, result);
     }
     // Whether the probe is still wanted shows when it is due.
-    let pause = prober.pause(period);
-    prober.timers.set(key, pause);
+    let delay = prober.next_delay(period);
+    prober.timers.set(key, delay);
 }
 
-fn tell(
+fn record_event(
     prober: &Prober,
     entry: &PodEntry,
     key: &ProbeKey,
     target: &Target,
-    (reason, word): (&str, &str),
+    (reason, result): (&str, &str),
     message: &str,
 ) {
-    let message = format!("{} probe {word}: {message}", key.kind.title());
+    let message = format!("{} probe {result}: {message}", key.kind.title());
     let path = field_path(target.kind, &target.container.name);
     prober.events.pod_event(&entry.id, Some(path), Type::Warning, reason, &message);
 }
@@ -251,7 +251,7 @@ fn tell(
 fn target(entry: &PodEntry, key: &ProbeKey) -> Option<Target> {
     let observed = entry.observed();
     let record = observed.containers.iter().find(|c| c.id == key.container_id)?;
-    let wanted = observed.probes.get(&record.id).is_some_and(|p| p.wants(key.kind));
+    let wanted = observed.probes.get(&record.id).is_some_and(|p| p.should_run(key.kind));
     if record.state != ContainerPhase::Running || !wanted {
         return None;
     }
@@ -270,15 +270,15 @@ fn target(entry: &PodEntry, key: &ProbeKey) -> Option<Target> {
     })
 }
 
-async fn attempt(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timing) -> Outcome {
-    let limit = Duration::from_secs(timing.timeout_s);
+async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timing) -> Outcome {
+    let timeout = Duration::from_secs(timing.timeout_s);
     let probe = &target.probe;
-    let late = || timeout_message(probe, &target.place(), timing);
-    let work = async {
+    let timed_out = || timeout_message(probe, &target.endpoint(), timing);
+    let check = async {
         if !prober.runtime.has_machine() {
             return match prober
                 .runtime
-                .exec(&key.container_id, vec![key.kind.title().to_owned()], limit)
+                .exec(&key.container_id, vec![key.kind.title().to_owned()], timeout)
                 .await
             {
                 Ok(done) if done.exit_code == 0 => Outcome::Success,
@@ -306,7 +306,7 @@ async fn attempt(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
             return match target.address(None, &IntOrString::Int(action.port)) {
                 Ok((host, port)) => match grpc::probe(&prober.runtime, service, &host, port).await {
                     // Other kubelets go on trying until the time is over.
-                    Outcome::Refused(_) => Outcome::Refused(late()),
+                    Outcome::Refused(_) => Outcome::Refused(timed_out()),
                     outcome => outcome,
                 },
                 Err(error) => Outcome::Unknown(error.to_string()),
@@ -314,33 +314,33 @@ async fn attempt(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
         }
         if let Some(action) = &probe.exec {
             let command = action.command.clone().unwrap_or_default();
-            return match prober.runtime.exec(&key.container_id, command, limit).await {
+            return match prober.runtime.exec(&key.container_id, command, timeout).await {
                 Ok(done) if done.exit_code == 0 => Outcome::Success,
                 Ok(done) => {
                     let text = [done.stdout, done.stderr].concat();
                     Outcome::Failure(String::from_utf8_lossy(&text).into_owned())
                 }
-                Err(error) if error.is_timeout() => Outcome::Failure(late()),
+                Err(error) if error.is_timeout() => Outcome::Failure(timed_out()),
                 Err(error) => Outcome::Unknown(error.to_string()),
             };
         }
         Outcome::Unknown("it says neither httpGet nor tcpSocket nor grpc nor exec".to_owned())
     };
-    match tokio::time::timeout(limit, work).await {
+    match tokio::time::timeout(timeout, check).await {
         Ok(outcome) => outcome,
-        Err(_) => Outcome::Failure(late()),
+        Err(_) => Outcome::Failure(timed_out()),
     }
 }
 
 impl Target {
     /// Where the probe asks, for messages; empty for a command.
-    fn place(&self) -> String {
+    fn endpoint(&self) -> String {
         let Probe { http_get, tcp_socket, grpc, .. } = &self.probe;
         let http = http_get.as_ref().map(|action| (action.host.as_deref(), action.port.clone()));
         let tcp = || tcp_socket.as_ref().map(|action| (action.host.as_deref(), action.port.clone()));
         let grpc = || grpc.as_ref().map(|action| (None, IntOrString::Int(action.port)));
-        let asked = http.or_else(tcp).or_else(grpc);
-        let found = asked.and_then(|(host, port)| self.address(host, &port).ok());
+        let configured = http.or_else(tcp).or_else(grpc);
+        let found = configured.and_then(|(host, port)| self.address(host, &port).ok());
         found.map(|(host, port)| format!("{host}:{port}")).unwrap_or_default()
     }
 

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::HTTPGetAction;
 /// What a URL says.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct HttpTarget {
-    pub(super) is_secret: bool,
+    pub(super) is_https: bool,
     pub(super) host: String,
     pub(super) port: u16,
     /// With the query.
@@ -18,8 +18,8 @@ impl HttpTarget {
     pub(super) fn of(action: &HTTPGetAction, host: &str, port: u16) -> Self {
         let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
         let slash = if path.starts_with('/') { "" } else { "/" };
-        let is_secret = action.scheme.as_deref() == Some("HTTPS");
-        Self { is_secret, host: host.to_owned(), port, path: format!("{slash}{path}") }
+        let is_https = action.scheme.as_deref() == Some("HTTPS");
+        Self { is_https, host: host.to_owned(), port, path: format!("{slash}{path}") }
     }
 
     pub(super) fn url(&self) -> String {
@@ -28,7 +28,7 @@ impl HttpTarget {
     }
 
     /// Where a `Location` leads from here (RFC 3986, 5.2); `None` where that is no URL of HTTP.
-    pub(super) fn to(&self, location: &str) -> Option<Self> {
+    pub(super) fn resolve(&self, location: &str) -> Option<Self> {
         let location = location.split('#').next().unwrap_or_default();
         if location.starts_with("//") {
             return Self::absolute(&format!("{}:{location}", self.scheme()));
@@ -49,18 +49,18 @@ impl HttpTarget {
 
     fn absolute(url: &str) -> Option<Self> {
         let uri: Uri = url.parse().ok()?;
-        let is_secret = match uri.scheme_str()? {
+        let is_https = match uri.scheme_str()? {
             "http" => false,
             "https" => true,
             _ => return None,
         };
-        let port = uri.port_u16().unwrap_or(if is_secret { 443 } else { 80 });
+        let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
         let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        Some(Self { is_secret, host: uri.host()?.to_owned(), port, path: format!("{}{query}", uri.path()) })
+        Some(Self { is_https, host: uri.host()?.to_owned(), port, path: format!("{}{query}", uri.path()) })
     }
 
     fn scheme(&self) -> &'static str {
-        if self.is_secret { "https" } else { "http" }
+        if self.is_https { "https" } else { "http" }
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
             ("//0.0.0.0/", Some("http://0.0.0.0:80/")),
             ("ftp://10.0.0.1/", None),
         ] {
-            assert_eq!(here.to(location).map(|place| place.url()).as_deref(), url, "{location}");
+            assert_eq!(here.resolve(location).map(|place| place.url()).as_deref(), url, "{location}");
         }
     }
 }

@@ -33,11 +33,11 @@ pub(super) async fn serve(
     };
     let upgrade = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
-        let carried = match upgrade.await {
+        let copied = match upgrade.await {
             Ok(client) => tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut stream).await,
             Err(error) => return tracing::debug!(%error, "a stream was not taken up"),
         };
-        if let Err(error) = carried {
+        if let Err(error) = copied {
             tracing::debug!(%error, "a stream into the pods' network broke off");
         }
     });

@@ -36,7 +36,7 @@ pub(super) async fn serve(
         return (StatusCode::NOT_FOUND, text).into_response();
     };
     let observed = entry.observed();
-    let record = match choose(&observed, &pod, &container, is_true(query.get("previous"))) {
+    let record = match select_container(&observed, &pod, &container, is_true(query.get("previous"))) {
         Ok(record) => record,
         Err((code, text)) => return (code, text).into_response(),
     };
@@ -56,7 +56,7 @@ fn is_running(entry: Arc<PodEntry>, id: String) -> impl Fn() -> bool + Send + 's
 }
 
 /// The container whose log is wanted.
-fn choose<'a>(
+fn select_container<'a>(
     observed: &'a ObservedPod,
     pod: &str,
     container: &str,
@@ -84,8 +84,8 @@ fn choose<'a>(
             Err((StatusCode::BAD_REQUEST, text))
         }
         (None, false) => {
-            let why = waiting_reason(observed, container);
-            let text = format!("container \"{container}\" in pod \"{pod}\" is waiting to start: {why}\n");
+            let reason = waiting_reason(observed, container);
+            let text = format!("container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}\n");
             Err((StatusCode::BAD_REQUEST, text))
         }
     }

@@ -20,23 +20,23 @@ const PODS: &str = "pods";
 
 /// Sends a file, or the names in a directory.
 pub(super) async fn serve(State(host): State<Arc<Host>>, uri: Uri) -> Response {
-    let Some(path) = uri.path().strip_prefix(PREFIX) else { return moved("logs") };
+    let Some(path) = uri.path().strip_prefix(PREFIX) else { return redirect_to_dir("logs") };
     if path.is_empty() {
         return listing(&[format!("{PODS}/")]);
     }
-    let Some(place) = place(&host.config.log_dir, path) else { return missing() };
-    match answer(&place, path).await {
+    let Some(file_path) = resolve(&host.config.log_dir, path) else { return not_found() };
+    match serve_path(&file_path, path).await {
         Ok(response) => response,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => missing(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => not_found(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
 }
 
-async fn answer(place: &Path, path: &str) -> io::Result<Response> {
-    let found = fs::metadata(place).await?;
+async fn serve_path(file_path: &Path, path: &str) -> io::Result<Response> {
+    let found = fs::metadata(file_path).await?;
     if !found.is_dir() {
         // What is written meanwhile is for the next reader.
-        let file = File::open(place).await?.take(found.len());
+        let file = File::open(file_path).await?.take(found.len());
         let head = [
             (header::CONTENT_TYPE, "text/plain; charset=utf-8".to_owned()),
             (header::CONTENT_LENGTH, found.len().to_string()),
@@ -44,9 +44,9 @@ async fn answer(place: &Path, path: &str) -> io::Result<Response> {
         return Ok((head, Body::from_stream(ReaderStream::new(file))).into_response());
     }
     if !path.ends_with('/') {
-        return Ok(moved(path.rsplit('/').next().unwrap_or(path)));
+        return Ok(redirect_to_dir(path.rsplit('/').next().unwrap_or(path)));
     }
-    let (mut entries, mut names) = (fs::read_dir(place).await?, Vec::new());
+    let (mut entries, mut names) = (fs::read_dir(file_path).await?, Vec::new());
     while let Some(entry) = entries.next_entry().await? {
         let end = if entry.file_type().await?.is_dir() { "/" } else { "" };
         names.push(format!("{}{end}", entry.file_name().to_string_lossy()));
@@ -56,7 +56,7 @@ async fn answer(place: &Path, path: &str) -> io::Result<Response> {
 }
 
 /// Where on the disk a path below `/logs/` is; nowhere outside of the pods' logs.
-fn place(log_dir: &Path, path: &str) -> Option<PathBuf> {
+fn resolve(log_dir: &Path, path: &str) -> Option<PathBuf> {
     let below = Path::new(path).strip_prefix(PODS).ok()?;
     let is_below = below.components().all(|part| matches!(part, Component::Normal(_)));
     is_below.then(|| log_dir.join(below))
@@ -68,11 +68,11 @@ fn listing(names: &[String]) -> Response {
 }
 
 /// A directory's links lead on from its path with a slash.
-fn moved(name: &str) -> Response {
+fn redirect_to_dir(name: &str) -> Response {
     (StatusCode::MOVED_PERMANENTLY, [(header::LOCATION, format!("{name}/"))]).into_response()
 }
 
-fn missing() -> Response {
+fn not_found() -> Response {
     (StatusCode::NOT_FOUND, "404 page not found\n").into_response()
 }
 
@@ -91,13 +91,13 @@ mod tests {
             ("pods/ns_p_u/c/0.log", 200, "said\n"),
         ];
         for (path, code, expected) in cases {
-            let response = answer(&place(dir.path(), path).unwrap(), path).await.unwrap();
+            let response = serve_path(&resolve(dir.path(), path).unwrap(), path).await.unwrap();
             assert_eq!(response.status(), code, "{path}");
             let body = axum::body::to_bytes(response.into_body(), 1024).await.unwrap();
             assert_eq!(body, expected, "{path}");
         }
         for path in ["pods/../x", "syslog", "podsy/x", "/etc/passwd"] {
-            assert_eq!(place(dir.path(), path), None, "{path}");
+            assert_eq!(resolve(dir.path(), path), None, "{path}");
         }
     }
 }

@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::cri::Runtime;
 use crate::error::Error;
-use crate::pods::Pods;
+use crate::pods::PodManager;
 use crate::probes::Prober;
 use crate::stats::Stats;
 
@@ -45,7 +45,7 @@ const CONNECTIONS_MAX: usize = 1024;
 /// Requests at the same time on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
 /// How long a client may take for its handshake and for the head of a request, on a bad link too.
-const HEAD_LIMIT: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Names that the API server shows, besides the group below.
 const API_SERVERS: [&str; 2] = ["system:apiserver-kubelet-client", "kube-apiserver-kubelet-client"];
 /// The group of administrators.
@@ -57,14 +57,14 @@ enum Peer {
     /// No certificate.
     Anonymous,
     /// A certificate of the cluster's authority.
-    Known { name: String, groups: Vec<String> },
+    Authenticated { name: String, groups: Vec<String> },
 }
 
 /// The parts of a kubelet that the node API shows.
 pub(crate) struct Host {
     pub(crate) config: Arc<Config>,
     pub(crate) runtime: Runtime,
-    pub(crate) pods: Arc<Pods>,
+    pub(crate) pods: Arc<PodManager>,
     pub(crate) prober: Arc<Prober>,
     pub(crate) stats: Arc<Stats>,
 }
@@ -107,9 +107,9 @@ impl Server {
     pub(crate) async fn run(mut self, host: Arc<Host>, shutdown: CancellationToken) {
         let acceptor = TlsAcceptor::from(Arc::clone(&host.config.tls));
         let router = router(host);
-        let turns = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let Ok(turn) = Arc::clone(&turns).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
             let stream = tokio::select! {
                 () = shutdown.cancelled() => return,
                 accepted = self.accept() => match accepted {
@@ -121,21 +121,21 @@ impl Server {
                     }
                 },
             };
-            let work = serve(stream, acceptor.clone(), router.clone());
+            let connection = serve(stream, acceptor.clone(), router.clone());
             let shutdown = shutdown.clone();
             tokio::spawn(async move {
                 tokio::select! {
                     () = shutdown.cancelled() => {}
-                    () = work => {}
+                    () = connection => {}
                 }
-                drop(turn);
+                drop(permit);
             });
         }
     }
 }
 
 async fn serve(stream: BoxIo, acceptor: TlsAcceptor, router: Router) {
-    let stream = match tokio::time::timeout(HEAD_LIMIT, acceptor.accept(stream)).await {
+    let stream = match tokio::time::timeout(HEADER_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
             tracing::debug!(%error, "a handshake with the node API failed");
@@ -144,13 +144,13 @@ async fn serve(stream: BoxIo, acceptor: TlsAcceptor, router: Router) {
         Err(_) => return,
     };
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let peer = match certificate.and_then(coracle_pki::Subject::of) {
-        Some(subject) => Peer::Known { name: subject.user, groups: subject.groups },
+    let peer = match certificate.and_then(coracle_pki::Subject::from_certificate) {
+        Some(subject) => Peer::Authenticated { name: subject.user, groups: subject.groups },
         None => Peer::Anonymous,
     };
     let service = TowerToHyperService::new(router.layer(Extension(peer)));
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_LIMIT);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     if let Err(error) = connection.await {
@@ -187,12 +187,12 @@ async fn authorize(Extension(peer): Extension<Peer>, request: Request, next: Nex
         Peer::Anonymous => {
             (StatusCode::UNAUTHORIZED, "a client certificate of the cluster is needed\n").into_response()
         }
-        Peer::Known { name, groups }
+        Peer::Authenticated { name, groups }
             if API_SERVERS.contains(&name.as_str()) || groups.iter().any(|g| g == MASTERS) =>
         {
             next.run(request).await
         }
-        Peer::Known { name, .. } => {
+        Peer::Authenticated { name, .. } => {
             let text = format!("Forbidden (user={name}, resource=nodes, subresource=proxy)\n");
             (StatusCode::FORBIDDEN, text).into_response()
         }

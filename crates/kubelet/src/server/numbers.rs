@@ -21,9 +21,9 @@ pub(super) async fn summary(
     State(host): State<Arc<Host>>,
     Query(query): Query<HashMap<String, String>>,
 ) -> Response {
-    let only_rates = query.get("only_cpu_and_memory").is_some_and(|value| value == "true");
+    let only_cpu_and_memory = query.get("only_cpu_and_memory").is_some_and(|value| value == "true");
     match host.stats.usage().await {
-        Ok(usage) => Json(host.stats.summary(&usage, only_rates).await).into_response(),
+        Ok(usage) => Json(host.stats.summary(&usage, only_cpu_and_memory).await).into_response(),
         Err(error) => failed(&error),
     }
 }
@@ -44,7 +44,7 @@ pub(super) async fn probes(State(host): State<Arc<Host>>) -> Response {
 }
 
 pub(super) async fn configz(State(host): State<Arc<Host>>) -> Json<Value> {
-    Json(json!({ "kubeletconfig": host.config.published() }))
+    Json(json!({ "kubeletconfig": host.config.configz() }))
 }
 
 fn failed(error: &CallError) -> Response {

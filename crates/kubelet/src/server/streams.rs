@@ -24,7 +24,7 @@ use crate::pods::PodEntry;
 const PORTS_MAX: usize = 100;
 
 /// Why there is no stream.
-type Refusal = (StatusCode, String);
+type Rejection = (StatusCode, String);
 
 /// Which of a container's streams a client wants, and the command if there is one.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -41,25 +41,25 @@ pub(super) async fn exec(State(host): State<Arc<Host>>, path: Path<String>, requ
     // The body, which cannot be shared, is left alone.
     let query = request.uri().query().unwrap_or_default().to_owned();
     let url = async {
-        let (container_id, options) = command(&host, &path, &query)?;
+        let (container_id, options) = parse_request(&host, &path, &query)?;
         let Options { command: cmd, stdin, stdout, stderr, tty } = options;
         let audit_request_id = String::new();
-        let wanted = cri::ExecRequest { container_id, cmd, tty, stdin, stdout, stderr, audit_request_id };
-        host.runtime.exec_url(wanted).await.map_err(refused)
+        let requested = cri::ExecRequest { container_id, cmd, tty, stdin, stdout, stderr, audit_request_id };
+        host.runtime.exec_url(requested).await.map_err(runtime_rejection)
     };
-    lead(url.await, request).await
+    proxy(url.await, request).await
 }
 
 /// `/attach/{namespace}/{pod}/[{uid}/]{container}`
 pub(super) async fn attach(State(host): State<Arc<Host>>, path: Path<String>, request: Request) -> Response {
     let query = request.uri().query().unwrap_or_default().to_owned();
     let url = async {
-        let (container_id, Options { stdin, stdout, stderr, tty, .. }) = command(&host, &path, &query)?;
+        let (container_id, Options { stdin, stdout, stderr, tty, .. }) = parse_request(&host, &path, &query)?;
         let audit_request_id = String::new();
-        let wanted = cri::AttachRequest { container_id, stdin, tty, stdout, stderr, audit_request_id };
-        host.runtime.attach_url(wanted).await.map_err(refused)
+        let requested = cri::AttachRequest { container_id, stdin, tty, stdout, stderr, audit_request_id };
+        host.runtime.attach_url(requested).await.map_err(runtime_rejection)
     };
-    lead(url.await, request).await
+    proxy(url.await, request).await
 }
 
 /// `/portForward/{namespace}/{pod}[/{uid}]`
@@ -82,23 +82,23 @@ pub(super) async fn port_forward(
         let sandbox = ready.ok_or_else(|| {
             (StatusCode::INTERNAL_SERVER_ERROR, format!("pod {} has no sandbox that runs", entry.id.name))
         })?;
-        let wanted = cri::PortForwardRequest { pod_sandbox_id: sandbox.id.clone(), port };
-        host.runtime.port_forward_url(wanted).await.map_err(refused)
+        let requested = cri::PortForwardRequest { pod_sandbox_id: sandbox.id.clone(), port };
+        host.runtime.port_forward_url(requested).await.map_err(runtime_rejection)
     };
-    lead(url.await, request).await
+    proxy(url.await, request).await
 }
 
-fn not_found(pod: &str) -> Refusal {
+fn not_found(pod: &str) -> Rejection {
     (StatusCode::NOT_FOUND, format!("pod {pod:?} does not exist on this node"))
 }
 
-fn find(host: &Host, namespace: &str, pod: &str, uid: Option<&str>) -> Result<Arc<PodEntry>, Refusal> {
+fn find(host: &Host, namespace: &str, pod: &str, uid: Option<&str>) -> Result<Arc<PodEntry>, Rejection> {
     let found = host.pods.find(namespace, pod);
     found.filter(|entry| uid.is_none_or(|uid| entry.id.uid == uid)).ok_or_else(|| not_found(pod))
 }
 
 /// The container that a request for exec or attach is about, and what it wants of it.
-fn command(host: &Host, path: &str, query: &str) -> Result<(String, Options), Refusal> {
+fn parse_request(host: &Host, path: &str, query: &str) -> Result<(String, Options), Rejection> {
     let parts: Vec<&str> = path.split('/').collect();
     let (entry, name) = match parts[..] {
         [namespace, pod, container] => (find(host, namespace, pod, None)?, container),
@@ -114,7 +114,7 @@ fn command(host: &Host, path: &str, query: &str) -> Result<(String, Options), Re
     Ok((record.id.clone(), options))
 }
 
-fn options(query: &str) -> Result<Options, Refusal> {
+fn options(query: &str) -> Result<Options, Rejection> {
     let mut options = Options::default();
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {
         let is_set = matches!(&*value, "1" | "true");
@@ -136,7 +136,7 @@ fn options(query: &str) -> Result<Options, Refusal> {
     Ok(options)
 }
 
-fn ports(query: &str) -> Result<Vec<i32>, Refusal> {
+fn ports(query: &str) -> Result<Vec<i32>, Rejection> {
     let given = form_urlencoded::parse(query.as_bytes()).filter(|(key, _)| key == "port");
     let texts: Vec<String> =
         given.flat_map(|(_, v)| v.split(',').map(str::to_owned).collect::<Vec<_>>()).collect();
@@ -148,20 +148,20 @@ fn ports(query: &str) -> Result<Vec<i32>, Refusal> {
     texts.iter().filter(|text| !text.is_empty()).map(|text| port(text).map(i32::from)).collect()
 }
 
-fn refused(error: CallError) -> Refusal {
+fn runtime_rejection(error: CallError) -> Rejection {
     let code = match &error {
-        CallError::Refused { code: Code::NotFound, .. } => StatusCode::NOT_FOUND,
-        CallError::Refused { code: Code::ResourceExhausted, .. } => StatusCode::TOO_MANY_REQUESTS,
+        CallError::Rpc { code: Code::NotFound, .. } => StatusCode::NOT_FOUND,
+        CallError::Rpc { code: Code::ResourceExhausted, .. } => StatusCode::TOO_MANY_REQUESTS,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
     (code, error.to_string())
 }
 
 /// Hands the request to the runtime's streaming server, and the answer back.
-async fn lead(url: Result<String, Refusal>, request: Request) -> Response {
+async fn proxy(url: Result<String, Rejection>, request: Request) -> Response {
     let url = match url {
         Ok(url) => url,
-        Err((code, why)) => return (code, format!("{why}\n")).into_response(),
+        Err((code, message)) => return (code, format!("{message}\n")).into_response(),
     };
     match forward(&url, request).await {
         Ok(response) => response,
@@ -189,14 +189,14 @@ async fn forward(
         }
     });
     let client = hyper::upgrade::on(&mut request);
-    let mut passed = axum::http::Request::new(Body::empty());
-    *passed.method_mut() = request.method().clone();
-    *passed.headers_mut() = std::mem::take(request.headers_mut());
-    passed.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
-    *passed.uri_mut() = url.path_and_query().ok_or("the address has no path")?.as_str().parse()?;
-    let mut answer = sender.send_request(passed).await?;
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let server = hyper::upgrade::on(&mut answer);
+    let mut upstream_request = axum::http::Request::new(Body::empty());
+    *upstream_request.method_mut() = request.method().clone();
+    *upstream_request.headers_mut() = std::mem::take(request.headers_mut());
+    upstream_request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
+    *upstream_request.uri_mut() = url.path_and_query().ok_or("the address has no path")?.as_str().parse()?;
+    let mut response = sender.send_request(upstream_request).await?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let server = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
@@ -205,7 +205,7 @@ async fn forward(
             }
         });
     }
-    Ok(answer.map(Body::new))
+    Ok(response.map(Body::new))
 }
 
 #[cfg(test)]
@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn what_a_client_wants() {
-        let wanted = options("command=sh&command=-c&command=a%20b&input=1&output=1&error=1&tty=1").unwrap();
+        let requested =
+            options("command=sh&command=-c&command=a%20b&input=1&output=1&error=1&tty=1").unwrap();
         let expected = Options {
             command: vec!["sh".into(), "-c".into(), "a b".into()],
             stdin: true,
@@ -222,7 +223,7 @@ mod tests {
             stderr: false,
             tty: true,
         };
-        assert_eq!(wanted, expected);
+        assert_eq!(requested, expected);
         assert_eq!(options("command=ls").unwrap_err().0, StatusCode::BAD_REQUEST);
     }
 

@@ -14,7 +14,7 @@ async fn answer(peer: Peer) -> StatusCode {
 }
 
 fn known(name: &str, group: &str) -> Peer {
-    Peer::Known { name: name.into(), groups: vec![group.into()] }
+    Peer::Authenticated { name: name.into(), groups: vec![group.into()] }
 }
 
 #[tokio::test]

@@ -32,16 +32,16 @@ const FREE_TENTHS_MAX: u64 = 9;
 /// One restore at a time, since each counts on the free disk. Nodes of one process share it.
 static RESTORING: Mutex<()> = Mutex::const_new(());
 
-type Refusal = (StatusCode, String);
+type Rejection = (StatusCode, String);
 
 pub(super) async fn save(
     State(host): State<Arc<Host>>,
     Path(name): Path<String>,
-) -> Result<Response, Refusal> {
+) -> Result<Response, Rejection> {
     let directory = directory(&host, &name)?;
     let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
     spawn_blocking(move || {
-        let mut to = BufWriter::with_capacity(CHUNK_BYTES, Chunks(Some(sender.clone())));
+        let mut to = BufWriter::with_capacity(CHUNK_BYTES, BodyWriter(Some(sender.clone())));
         if let Err(error) = archive::save(&directory, &mut to) {
             tracing::warn!(name, %error, "a volume was not saved");
             // The answer breaks off, so that the client does not take a part for the whole.
@@ -59,9 +59,9 @@ pub(super) async fn restore(
     Path(name): Path<String>,
     Query(query): Query<HashMap<String, String>>,
     body: Body,
-) -> Result<StatusCode, Refusal> {
+) -> Result<StatusCode, Rejection> {
     let directory = directory(&host, &name)?;
-    let turn = RESTORING.lock().await;
+    let guard = RESTORING.lock().await;
     if query.get("overwrite").is_none_or(|value| value != "true") && !archive::is_empty(&directory) {
         return Err((StatusCode::CONFLICT, "the volume is not empty\n".to_owned()));
     }
@@ -69,9 +69,13 @@ pub(super) async fn restore(
         return Ok(StatusCode::NO_CONTENT);
     }
     let restored = spawn_blocking(move || {
-        let _turn = turn;
+        let _guard = guard;
         let bytes_max = stats::disk(&host.config.state_dir).available / 10 * FREE_TENTHS_MAX;
-        archive::restore(&directory, Upload { body: body.into_data_stream(), rest: Bytes::new() }, bytes_max)
+        archive::restore(
+            &directory,
+            BodyReader { body: body.into_data_stream(), rest: Bytes::new() },
+            bytes_max,
+        )
     });
     match restored.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
@@ -81,7 +85,7 @@ pub(super) async fn restore(
     }
 }
 
-fn directory(host: &Host, name: &str) -> Result<PathBuf, Refusal> {
+fn directory(host: &Host, name: &str) -> Result<PathBuf, Rejection> {
     if name.starts_with('.') || name.contains(['/', '\0']) {
         return Err((StatusCode::BAD_REQUEST, format!("{name:?} is no name of a volume\n")));
     }
@@ -89,9 +93,9 @@ fn directory(host: &Host, name: &str) -> Result<PathBuf, Refusal> {
 }
 
 /// The body of an answer, for a thread that may block.
-struct Chunks(Option<mpsc::Sender<io::Result<Bytes>>>);
+struct BodyWriter(Option<mpsc::Sender<io::Result<Bytes>>>);
 
-impl Write for Chunks {
+impl Write for BodyWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sender = self.0.as_ref().ok_or(io::ErrorKind::BrokenPipe)?;
         let sent =
@@ -109,12 +113,12 @@ impl Write for Chunks {
 }
 
 /// The body of a request, for a thread that may block.
-struct Upload {
+struct BodyReader {
     body: BodyDataStream,
     rest: Bytes,
 }
 
-impl Read for Upload {
+impl Read for BodyReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             match Handle::current().block_on(tokio::time::timeout(STALL_TIMEOUT, self.body.next()))? {

@@ -22,8 +22,8 @@ pub(crate) struct Memory {
 pub(crate) struct Disk {
     pub(crate) capacity: u64,
     pub(crate) available: u64,
-    pub(crate) files: u64,
-    pub(crate) files_free: u64,
+    pub(crate) inodes: u64,
+    pub(crate) inodes_free: u64,
 }
 
 /// CPU time that was used since the machine started.
@@ -68,13 +68,13 @@ fn cgroup_memory(dir: &Path) -> Option<Memory> {
 /// Processes and threads: how many there may be, and how many more.
 pub(crate) fn processes() -> Level {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let most = read("/proc/sys/kernel/pid_max").trim().parse().unwrap_or(u64::MAX);
+    let pid_max = read("/proc/sys/kernel/pid_max").trim().parse().unwrap_or(u64::MAX);
     // `0.20 0.18 0.12 1/80 11206`: of 80 threads one runs.
     let running = read("/proc/loadavg").split_whitespace().nth(3).and_then(|all| {
         let (_, all) = all.split_once('/')?;
         all.parse::<u64>().ok()
     });
-    Level { capacity: most, available: most.saturating_sub(running.unwrap_or(0)) }
+    Level { capacity: pid_max, available: pid_max.saturating_sub(running.unwrap_or(0)) }
 }
 
 /// The file system that holds `path`; all zero where it cannot be asked.
@@ -83,8 +83,8 @@ pub(crate) fn disk(path: &Path) -> Disk {
     Disk {
         capacity: found.f_blocks.saturating_mul(found.f_frsize),
         available: found.f_bavail.saturating_mul(found.f_frsize),
-        files: found.f_files,
-        files_free: found.f_ffree,
+        inodes: found.f_files,
+        inodes_free: found.f_ffree,
     }
 }
 

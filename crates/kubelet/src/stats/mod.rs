@@ -22,7 +22,7 @@ pub(crate) use resource::render as resource_metrics;
 use crate::config::Config;
 use crate::convert::container_name;
 use crate::cri::{CallError, Runtime};
-use crate::pods::Pods;
+use crate::pods::PodManager;
 
 /// The shortest time that a rate is taken over; who asks again sooner gets the same answer.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
@@ -33,15 +33,15 @@ const WINDOW_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Stats {
     config: Arc<Config>,
     runtime: Runtime,
-    pods: Arc<Pods>,
+    pods: Arc<PodManager>,
     /// When this kubelet started.
     started_at: Timestamp,
-    last: Mutex<Last>,
+    last: Mutex<LastMeasurement>,
 }
 
 /// What was measured last.
 #[derive(Default)]
-struct Last {
+struct LastMeasurement {
     sample: Option<Sample>,
     usage: Option<Arc<Usage>>,
 }
@@ -93,7 +93,7 @@ pub(crate) struct ContainerUsage {
 }
 
 impl Stats {
-    pub(crate) fn new(config: Arc<Config>, runtime: Runtime, pods: Arc<Pods>) -> Self {
+    pub(crate) fn new(config: Arc<Config>, runtime: Runtime, pods: Arc<PodManager>) -> Self {
         Self { config, runtime, pods, started_at: Timestamp::now(), last: Mutex::default() }
     }
 
@@ -119,7 +119,7 @@ impl Stats {
         };
         let (second, containers) = sample(&self.runtime).await?;
         let usage = Arc::new(usage_between(&first, &second, containers));
-        *last = Last { sample: Some(second), usage: Some(Arc::clone(&usage)) };
+        *last = LastMeasurement { sample: Some(second), usage: Some(Arc::clone(&usage)) };
         Ok(usage)
     }
 }

@@ -19,7 +19,7 @@ pub(crate) fn render(usage: &Usage, pods: &BTreeMap<String, PodId>) -> String {
             let _ = writeln!(out, "{name}{labels} {value} {at}");
         }
     };
-    let of_containers = |value: fn(&ContainerUsage) -> f64| -> Vec<(String, f64)> {
+    let per_container = |value: fn(&ContainerUsage) -> f64| -> Vec<(String, f64)> {
         let known = usage.containers.iter().filter_map(|one| Some((one, pods.get(&one.uid)?)));
         let row = |(one, pod): (&ContainerUsage, &PodId)| {
             let PodId { namespace, name, .. } = pod;
@@ -28,7 +28,7 @@ pub(crate) fn render(usage: &Usage, pods: &BTreeMap<String, PodId>) -> String {
         };
         known.map(row).collect()
     };
-    let of_pods = |value: fn(&ContainerUsage) -> f64| -> Vec<(String, f64)> {
+    let per_pod = |value: fn(&ContainerUsage) -> f64| -> Vec<(String, f64)> {
         let mut sums: BTreeMap<String, f64> = BTreeMap::new();
         for one in &usage.containers {
             let Some(PodId { namespace, name, .. }) = pods.get(&one.uid) else { continue };
@@ -42,13 +42,13 @@ pub(crate) fn render(usage: &Usage, pods: &BTreeMap<String, PodId>) -> String {
         "container_cpu_usage_seconds_total",
         "counter",
         "Cumulative cpu time consumed by the container in core-seconds",
-        of_containers(cpu),
+        per_container(cpu),
     );
     family(
         "container_memory_working_set_bytes",
         "gauge",
         "Current working set of the container in bytes",
-        of_containers(memory),
+        per_container(memory),
     );
     family(
         "node_cpu_usage_seconds_total",
@@ -66,13 +66,13 @@ pub(crate) fn render(usage: &Usage, pods: &BTreeMap<String, PodId>) -> String {
         "pod_cpu_usage_seconds_total",
         "counter",
         "Cumulative cpu time consumed by the pod in core-seconds",
-        of_pods(cpu),
+        per_pod(cpu),
     );
     family(
         "pod_memory_working_set_bytes",
         "gauge",
         "Current working set of the pod in bytes",
-        of_pods(memory),
+        per_pod(memory),
     );
     out.push_str(
         "# HELP resource_scrape_error [STABLE] 1 if there was an error while getting container metrics, 0 otherwise\n\

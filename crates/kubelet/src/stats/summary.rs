@@ -15,13 +15,16 @@ use crate::volumes;
 
 impl Stats {
     /// Everything; or, if `only_rates`, processors and memory.
-    pub(crate) async fn summary(&self, usage: &Usage, only_rates: bool) -> Value {
-        let time = stamp(usage.time);
+    pub(crate) async fn summary(&self, usage: &Usage, only_cpu_and_memory: bool) -> Value {
+        let time = format_time(usage.time);
         // No field of the API, but those who show rates want to know.
         let window = format!("{:.3}s", usage.window.as_secs_f64());
         // A runtime may know nothing of networks.
-        let networks =
-            if only_rates { Vec::new() } else { self.runtime.sandbox_stats().await.unwrap_or_default() };
+        let networks = if only_cpu_and_memory {
+            Vec::new()
+        } else {
+            self.runtime.sandbox_stats().await.unwrap_or_default()
+        };
         let mut pods = Vec::new();
         for entry in self.pods.all() {
             let containers: Vec<&ContainerUsage> =
@@ -29,10 +32,10 @@ impl Stats {
             if containers.is_empty() {
                 continue;
             }
-            let mut pod = of_pod(&entry, &containers, &time);
+            let mut pod = pod_stats(&entry, &containers, &time);
             pod["cpu"]["window"] = window.as_str().into();
-            if !only_rates {
-                pod["volume"] = volumes_of(&self.config, &entry, &time).await;
+            if !only_cpu_and_memory {
+                pod["volume"] = volume_stats(&self.config, &entry, &time).await;
                 if let Some(usage) = networks.iter().find_map(|stats| network_of(stats, &entry.id.uid)) {
                     pod["network"] = network(usage, &time);
                 }
@@ -43,17 +46,17 @@ impl Stats {
         let used = memory.total.saturating_sub(memory.available);
         let mut node = json!({
             "nodeName": self.config.node_name,
-            "startTime": stamp(self.started_at),
+            "startTime": format_time(self.started_at),
             "cpu": cpu(usage.node_cpu, &time),
             "memory": {
                 "time": time, "availableBytes": memory.available, "usageBytes": used, "workingSetBytes": used,
             },
         });
         node["cpu"]["window"] = window.into();
-        if !only_rates {
+        if !only_cpu_and_memory {
             let root = file_system(disk(&self.config.state_dir), &time);
             let images = match self.runtime.image_mountpoint().await {
-                Ok(place) => file_system(disk(Path::new(&place)), &time),
+                Ok(mountpoint) => file_system(disk(Path::new(&mountpoint)), &time),
                 Err(_) => root.clone(),
             };
             node["fs"] = root;
@@ -63,15 +66,15 @@ impl Stats {
     }
 }
 
-fn of_pod(entry: &PodEntry, containers: &[&ContainerUsage], time: &str) -> Value {
+fn pod_stats(entry: &PodEntry, containers: &[&ContainerUsage], time: &str) -> Value {
     let observed = entry.observed();
     let started = |id: &str| {
         let record = observed.containers.iter().find(|record| record.id == id);
-        record.and_then(|record| record.started_at).map(stamp)
+        record.and_then(|record| record.started_at).map(format_time)
     };
     let sum = |of: fn(&ContainerUsage) -> u64| containers.iter().map(|one| of(one)).sum::<u64>();
     let all = Cpu { total_ns: sum(|one| one.cpu.total_ns), nano_cores: sum(|one| one.cpu.nano_cores) };
-    let of_container = |one: &&ContainerUsage| {
+    let container_stats = |one: &&ContainerUsage| {
         json!({
             "name": one.name,
             "startTime": started(&one.id),
@@ -81,16 +84,16 @@ fn of_pod(entry: &PodEntry, containers: &[&ContainerUsage], time: &str) -> Value
     };
     json!({
         "podRef": { "name": entry.id.name, "namespace": entry.id.namespace, "uid": entry.id.uid },
-        "startTime": observed.sandboxes.first().map(|sandbox| stamp(sandbox.created_at)),
-        "containers": containers.iter().map(of_container).collect::<Vec<_>>(),
+        "startTime": observed.sandboxes.first().map(|sandbox| format_time(sandbox.created_at)),
+        "containers": containers.iter().map(container_stats).collect::<Vec<_>>(),
         "cpu": cpu(all, time),
         "memory": memory(sum(|one| one.memory_bytes), time),
     })
 }
 
-async fn volumes_of(config: &Arc<Config>, entry: &PodEntry, time: &str) -> Value {
+async fn volume_stats(config: &Arc<Config>, entry: &PodEntry, time: &str) -> Value {
     let (config, uid, pod) = (Arc::clone(config), entry.id.uid.clone(), Arc::clone(&entry.observed().pod));
-    let measured = tokio::task::spawn_blocking(move || volumes::empty_dirs(&config, &uid, &pod)).await;
+    let measured = tokio::task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
     let volumes = measured.unwrap_or_default().into_iter();
     volumes.map(|(name, bytes)| json!({ "time": time, "name": name, "usedBytes": bytes })).collect()
 }
@@ -123,12 +126,12 @@ fn file_system(disk: Disk, time: &str) -> Value {
         "capacityBytes": disk.capacity,
         "availableBytes": disk.available,
         "usedBytes": disk.capacity.saturating_sub(disk.available),
-        "inodes": disk.files,
-        "inodesFree": disk.files_free,
-        "inodesUsed": disk.files.saturating_sub(disk.files_free),
+        "inodes": disk.inodes,
+        "inodesFree": disk.inodes_free,
+        "inodesUsed": disk.inodes.saturating_sub(disk.inodes_free),
     })
 }
 
-fn stamp(time: Timestamp) -> String {
+fn format_time(time: Timestamp) -> String {
     coracle_api::time::seconds(time)
 }

@@ -97,7 +97,7 @@ pub(crate) fn is_empty(directory: &Path) -> bool {
 /// Makes the archive the directory's content, once all of it has arrived and is on disk; until then nothing changes.
 /// It may unpack to `bytes_max`.
 pub(crate) fn restore(directory: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
-    let (new, old) = (beside(directory, "new"), beside(directory, "old"));
+    let (new, old) = (sibling_path(directory, "new"), sibling_path(directory, "old"));
     remove(&new).and_then(|()| remove(&old))?;
     fs::create_dir_all(&new)?;
     if let Err(error) = unpack(&new, from, bytes_max) {
@@ -129,7 +129,7 @@ fn unpack(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
 }
 
 /// No volume's name begins with a dot.
-fn beside(directory: &Path, role: &str) -> PathBuf {
+fn sibling_path(directory: &Path, role: &str) -> PathBuf {
     directory.with_file_name(format!(".{role}-{}", directory.file_name().unwrap_or_default().display()))
 }
 

@@ -27,20 +27,20 @@ pub(super) fn write(dir: &Path, payload: &Payload) -> io::Result<bool> {
     let Ok(current) = fs::read_link(&data) else {
         // The first set: there is nothing to replace, and no name that could be too many.
         make_dir(dir, 0o755)?;
-        symlink(write_set(dir, payload)?, data)?;
-        show(dir, &names)?;
+        symlink(write_payload(dir, payload)?, data)?;
+        create_links(dir, &names)?;
         return Ok(true);
     };
     let current = dir.join(current);
-    let changed = !holds(&current, payload);
+    let changed = !matches_payload(&current, payload);
     if changed {
         let link = dir.join(DATA_NEW);
-        remove_if_there(&link)?;
-        symlink(write_set(dir, payload)?, &link)?;
+        remove_if_exists(&link)?;
+        symlink(write_payload(dir, payload)?, &link)?;
         fs::rename(&link, data)?;
     }
-    show(dir, &names)?;
-    hide_others(dir, &names)?;
+    create_links(dir, &names)?;
+    remove_stale_links(dir, &names)?;
     if changed {
         fs::remove_dir_all(current)?;
     }
@@ -48,7 +48,7 @@ pub(super) fn write(dir: &Path, payload: &Payload) -> io::Result<bool> {
 }
 
 /// Links every top-level name through `..data`.
-fn show(dir: &Path, names: &BTreeSet<&str>) -> io::Result<()> {
+fn create_links(dir: &Path, names: &BTreeSet<&str>) -> io::Result<()> {
     for name in names {
         match symlink(Path::new(DATA).join(name), dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -59,7 +59,7 @@ fn show(dir: &Path, names: &BTreeSet<&str>) -> io::Result<()> {
 }
 
 /// Removes top-level names that are no more.
-fn hide_others(dir: &Path, names: &BTreeSet<&str>) -> io::Result<()> {
+fn remove_stale_links(dir: &Path, names: &BTreeSet<&str>) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -72,7 +72,7 @@ fn hide_others(dir: &Path, names: &BTreeSet<&str>) -> io::Result<()> {
 }
 
 /// Writes the files into a new directory; its name.
-fn write_set(dir: &Path, payload: &Payload) -> io::Result<String> {
+fn write_payload(dir: &Path, payload: &Payload) -> io::Result<String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let name = format!("..{}_{:09}", now.as_secs(), now.subsec_nanos());
     let fresh = dir.join(&name);
@@ -94,7 +94,7 @@ fn write_file(dir: &Path, path: &str, file: &File) -> io::Result<()> {
 }
 
 /// Whether `dir` holds exactly these files.
-fn holds(dir: &Path, payload: &Payload) -> bool {
+fn matches_payload(dir: &Path, payload: &Payload) -> bool {
     let same = |(path, file): (&String, &File)| {
         let path = dir.join(path);
         let mode = fs::metadata(&path).map(|m| m.permissions().mode() & 0o777).ok();
@@ -112,7 +112,7 @@ fn count_files(dir: &Path) -> io::Result<usize> {
     Ok(count)
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

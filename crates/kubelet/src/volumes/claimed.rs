@@ -26,8 +26,8 @@ pub(super) fn prepare(
     if let (Some(node), Some(local)) = (local_path::node_of(claimed), &spec.local) {
         let own = claimed.metadata.name.as_ref().map(|name| directory(config).join(name));
         if node != config.node_name || own.as_deref() != Some(Path::new(&local.path)) {
-            let why = format!("{} is on node {node:?}", local.path);
-            return Err(io_error(io::Error::other(why)));
+            let message = format!("{} is on node {node:?}", local.path);
+            return Err(io_error(io::Error::other(message)));
         }
         let path = PathBuf::from(&local.path);
         fs::create_dir_all(&path).map_err(io_error)?;
@@ -47,8 +47,8 @@ pub(super) fn prepare(
     }
     let path = PathBuf::from(path);
     if spec.local.is_some() && !path.exists() {
-        let why = format!("path {:?} does not exist", path.display());
-        return Err(io_error(io::Error::other(why)));
+        let message = format!("path {:?} does not exist", path.display());
+        return Err(io_error(io::Error::other(message)));
     }
     check_host_path(kind.unwrap_or_default(), &path).map_err(io_error)?;
     Ok(path)

@@ -25,10 +25,10 @@ pub(crate) fn env_files(
     let variables = container.env.iter().flatten();
     let references = variables.filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref());
     // Many variables may come from one file.
-    let places: BTreeSet<(&str, &str)> =
+    let paths: BTreeSet<(&str, &str)> =
         references.map(|reference| (reference.volume_name.as_str(), reference.path.as_str())).collect();
     let mut files = BTreeMap::new();
-    for (name, path) in places {
+    for (name, path) in paths {
         let volume = spec.volumes.iter().flatten().find(|volume| volume.name == name);
         let Some(volume) = volume else { continue };
         let root = host_path(config, uid, volume, "", container);

@@ -34,7 +34,7 @@ use crate::disk;
 pub(crate) use claimed::directory as local_path_dir;
 pub(crate) use env_files::env_files;
 pub(crate) use reclaim::run as reclaim;
-pub(crate) use usage::empty_dirs;
+pub(crate) use usage::empty_dir_usage;
 
 /// Directories from that of a pod down to that of a volume, as `volume_dir` has them.
 const VOLUME_DIRS: usize = 2;
@@ -74,7 +74,7 @@ pub(crate) enum SubPathError {
     #[error("{path:?} must be relative and must not contain '..'")]
     NotInside { path: String },
     #[error("{path:?} leads out of the volume")]
-    LeadsOut { path: String },
+    Escapes { path: String },
     #[error(transparent)]
     Volume(io::Error),
     #[error("{path:?}: {source}")]
@@ -95,7 +95,7 @@ pub(crate) fn set_up(
     for volume in spec.volumes.iter().flatten() {
         let dir = volume_dir(config, uid, volume);
         let io_error = |source| MountError::Io { volume: volume.name.clone(), source };
-        if sources.is_none() && is_fetched(volume) {
+        if sources.is_none() && needs_sources(volume) {
             // Follows the links of claims.
             fs::metadata(&dir).map_err(|_| MountError::Outage { volume: volume.name.clone() })?;
             continue;
@@ -104,7 +104,7 @@ pub(crate) fn set_up(
         match kind(volume) {
             VolumeKind::EmptyDir => make_dir(&dir, 0o777).map_err(io_error)?,
             VolumeKind::Memory => {
-                let target = memory::pod_dir(config, uid).join(plain_name(&volume.name));
+                let target = memory::pod_dir(config, uid).join(sanitize_name(&volume.name));
                 memory::prepare(config)
                     .and_then(|()| make_dir(&target, 0o777))
                     .and_then(|()| link(&dir, &target))
@@ -142,7 +142,7 @@ pub(crate) fn set_up(
 }
 
 /// Whether a volume is made of what only the API server has.
-fn is_fetched(volume: &Volume) -> bool {
+fn needs_sources(volume: &Volume) -> bool {
     matches!(kind(volume), VolumeKind::Files | VolumeKind::Claim)
 }
 
@@ -166,7 +166,7 @@ pub(crate) fn tear_down(config: &Config, uid: &str) -> io::Result<()> {
 }
 
 /// The uids of pods that have something on disk.
-pub(crate) fn left_on_disk(config: &Config) -> Vec<String> {
+pub(crate) fn pod_uids_on_disk(config: &Config) -> Vec<String> {
     memory::remove_abandoned();
     let mut uids = memory::pods(config);
     let entries = fs::read_dir(config.pods_dir()).into_iter().flatten().flatten();
@@ -204,7 +204,7 @@ pub(crate) fn mounts(
             .flatten()
             .find(|v| v.name == mount.name)
             .ok_or_else(|| MountError::Unknown { volume: mount.name.clone() })?;
-        let sub_path = wanted_sub_path(mount, input.environment).map_err(|error| MountError::SubPath {
+        let sub_path = requested_sub_path(mount, input.environment).map_err(|error| MountError::SubPath {
             volume: mount.name.clone(),
             container: container.name.clone(),
             source: error.into(),
@@ -242,7 +242,7 @@ pub(crate) fn mounts(
     Ok(out)
 }
 
-fn wanted_sub_path(mount: &VolumeMount, environment: &[(String, String)]) -> Result<String, EnvError> {
+fn requested_sub_path(mount: &VolumeMount, environment: &[(String, String)]) -> Result<String, EnvError> {
     match (&mount.sub_path_expr, &mount.sub_path) {
         (Some(expr), _) if !expr.is_empty() => expand_path(expr, environment),
         (_, path) => Ok(path.clone().unwrap_or_default()),
@@ -290,7 +290,7 @@ fn sub_path(root: &Path, sub: &str, create: bool) -> Result<PathBuf, SubPathErro
             Ok(meta) if meta.is_symlink() => {
                 at = at.canonicalize().map_err(io_error)?;
                 if !at.starts_with(&root) {
-                    return Err(SubPathError::LeadsOut { path: sub.to_owned() });
+                    return Err(SubPathError::Escapes { path: sub.to_owned() });
                 }
             }
             Ok(_) => {}
@@ -322,13 +322,17 @@ fn volume_dir(config: &Config, uid: &str, volume: &Volume) -> PathBuf {
     } else {
         "kubernetes.io~empty-dir"
     };
-    let (pod, name) = (config.pod_dir(uid), plain_name(&volume.name));
+    let (pod, name) = (config.pod_dir(uid), sanitize_name(&volume.name));
     // What an older version has set up stays in its place.
-    let apart = pod.join("volumes");
-    if apart.is_dir() { apart.join(plugin).join(name) } else { pod.join(format!("{plugin}~{name}")) }
+    let legacy_dir = pod.join("volumes");
+    if legacy_dir.is_dir() {
+        legacy_dir.join(plugin).join(name)
+    } else {
+        pod.join(format!("{plugin}~{name}"))
+    }
 }
 
-fn plain_name(name: &str) -> String {
+fn sanitize_name(name: &str) -> String {
     let name = name.replace(['/', '\0'], "_");
     if name.starts_with("..") { name.replace('.', "_") } else { name }
 }
@@ -535,9 +539,9 @@ mod tests {
         assert_eq!(mounts[0].container_path, "/data");
         assert!(mounts[0].host_path.ends_with("kubernetes.io~empty-dir~v/a/one"));
         assert!(Path::new(&mounts[0].host_path).is_dir() && !mounts[0].readonly);
-        assert_eq!(left_on_disk(&config), ["u"]);
+        assert_eq!(pod_uids_on_disk(&config), ["u"]);
         tear_down(&config, "u").unwrap();
-        assert!(left_on_disk(&config).is_empty());
+        assert!(pod_uids_on_disk(&config).is_empty());
         tear_down(&config, "../..").unwrap();
     }
 

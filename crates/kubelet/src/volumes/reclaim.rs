@@ -17,7 +17,7 @@ use super::claimed;
 use crate::config::Config;
 
 /// The pause after a directory that could not be removed.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Why a deleted volume stays for now.
 #[derive(Debug, thiserror::Error)]
@@ -41,11 +41,10 @@ pub(crate) async fn run(config: &Arc<Config>, client: &Client, informers: &Infor
         left.retain(|version| known.iter().any(|volume| volume.metadata.resource_version == *version));
         for volume in known {
             let version = &volume.metadata.resource_version;
-            let Some(farewell) = local_path::orphan_action(&volume).filter(|_| !left.contains(version))
-            else {
+            let Some(action) = local_path::orphan_action(&volume).filter(|_| !left.contains(version)) else {
                 continue;
             };
-            if let Err(error) = let_go(config, client, &volume, farewell).await {
+            if let Err(error) = finalize(config, client, &volume, action).await {
                 let name = volume.metadata.name.as_deref().unwrap_or_default();
                 tracing::warn!(%name, %error, "a deleted volume stays for now");
                 all_done = false;
@@ -54,7 +53,7 @@ pub(crate) async fn run(config: &Arc<Config>, client: &Client, informers: &Infor
             }
         }
         let change = changes.next();
-        let more = if all_done { change.await.is_some() } else { again(change).await };
+        let more = if all_done { change.await.is_some() } else { wait_for_retry(change).await };
         if !more {
             return;
         }
@@ -62,21 +61,21 @@ pub(crate) async fn run(config: &Arc<Config>, client: &Client, informers: &Infor
 }
 
 /// Whether there is something to look at: a change, or what is to be tried again.
-async fn again<T>(change: impl Future<Output = Option<T>>) -> bool {
-    match tokio::time::timeout(RETRY, change).await {
+async fn wait_for_retry<T>(change: impl Future<Output = Option<T>>) -> bool {
+    match tokio::time::timeout(RETRY_DELAY, change).await {
         Ok(change) => change.is_some(),
         Err(_) => true,
     }
 }
 
-async fn let_go(
+async fn finalize(
     config: &Arc<Config>,
     client: &Client,
     volume: &PersistentVolume,
-    farewell: OrphanAction,
+    action: OrphanAction,
 ) -> Result<(), ReclaimError> {
     let name = volume.metadata.name.clone().unwrap_or_default();
-    if farewell == OrphanAction::Remove {
+    if action == OrphanAction::Remove {
         let (config, volume) = (Arc::clone(config), name.clone());
         let removed = tokio::task::spawn_blocking(move || claimed::remove(&config, &volume)).await;
         removed.unwrap_or_else(|error| Err(io::Error::other(error)))?;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use coracle_plan::kubelet::volume::{VolumeKind, kind};
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{memory, plain_name, volume_dir};
+use super::{memory, sanitize_name, volume_dir};
 use crate::config::Config;
 
 /// Files looked at for one volume: what has more is counted as far as that.
@@ -17,21 +17,21 @@ const FILES_MAX: usize = 1_000_000;
 const BLOCK_BYTES: u64 = 512;
 
 /// Bytes in each of the pod's emptyDirs, by name.
-pub(crate) fn empty_dirs(config: &Config, uid: &str, pod: &Pod) -> BTreeMap<String, u64> {
+pub(crate) fn empty_dir_usage(config: &Config, uid: &str, pod: &Pod) -> BTreeMap<String, u64> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let sizes = volumes.filter_map(|volume| {
         let dir = match kind(volume) {
             VolumeKind::EmptyDir => volume_dir(config, uid, volume),
-            VolumeKind::Memory => memory::pod_dir(config, uid).join(plain_name(&volume.name)),
+            VolumeKind::Memory => memory::pod_dir(config, uid).join(sanitize_name(&volume.name)),
             _ => return None,
         };
-        Some((volume.name.clone(), bytes_below(&dir)))
+        Some((volume.name.clone(), disk_usage(&dir)))
     });
     sizes.collect()
 }
 
 /// Bytes of disk that the files below a directory take. What goes away meanwhile is not counted.
-pub(crate) fn bytes_below(dir: &Path) -> u64 {
+pub(crate) fn disk_usage(dir: &Path) -> u64 {
     let (mut sum, mut files, mut dirs) = (0_u64, 0, vec![PathBuf::from(dir)]);
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
@@ -59,8 +59,8 @@ mod tests {
         fs::create_dir(temp.path().join("d")).unwrap();
         fs::write(temp.path().join("d/a"), vec![1; 100_000]).unwrap();
         std::os::unix::fs::symlink("/usr", temp.path().join("link")).unwrap();
-        let bytes = bytes_below(temp.path());
+        let bytes = disk_usage(temp.path());
         assert!((100_000..200_000).contains(&bytes), "{bytes}");
-        assert_eq!(bytes_below(Path::new("/nonexistent")), 0);
+        assert_eq!(disk_usage(Path::new("/nonexistent")), 0);
     }
 }

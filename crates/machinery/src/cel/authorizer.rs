@@ -8,14 +8,14 @@ use cel::objects::{Opaque, Value};
 use cel::{Context, ExecutionError, ResolveResult};
 
 /// Answers the questions of expressions.
-pub trait Authority: Send + Sync {
+pub trait CheckAuthorizer: Send + Sync {
     /// What there is to say of a question.
-    fn decide(&self, question: &Question) -> Decision;
+    fn decide(&self, attributes: &CheckAttributes) -> Decision;
 }
 
 /// What an expression asks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Question {
+pub struct CheckAttributes {
     /// Namespace and name of the ServiceAccount that is asked about instead of the user.
     pub service_account: Option<(String, String)>,
     /// A path that is no resource.
@@ -41,19 +41,19 @@ pub struct Question {
 /// A question that is not complete yet.
 #[derive(Clone)]
 struct Check {
-    authority: Arc<dyn Authority>,
-    question: Question,
+    authorizer: Arc<dyn CheckAuthorizer>,
+    attributes: CheckAttributes,
 }
 
 impl fmt::Debug for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.question.fmt(f)
+        self.attributes.fmt(f)
     }
 }
 
 impl PartialEq for Check {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.authority, &other.authority) && self.question == other.question
+        Arc::ptr_eq(&self.authorizer, &other.authorizer) && self.attributes == other.attributes
     }
 }
 
@@ -84,86 +84,94 @@ impl Opaque for Decision {
 
 /// The variable `authorizer`, or with a resource in the question `authorizer.requestResource`.
 #[must_use]
-pub fn authorizer(authority: Arc<dyn Authority>, question: Question) -> Value {
-    Value::Opaque(Arc::new(Check { authority, question }))
+pub fn authorizer(authorizer: Arc<dyn CheckAuthorizer>, attributes: CheckAttributes) -> Value {
+    Value::Opaque(Arc::new(Check { authorizer, attributes }))
 }
 
 /// Adds what `authorizer` can do.
 pub(super) fn register(context: &mut Context<'_>) {
-    context.add_function("path", |this: This<Value>, with: Arguments| {
-        extend(this, with, "path", |question, [path]: [String; 1]| question.path = Some(path))
+    context.add_function("path", |this: This<Value>, args: Arguments| {
+        with_attributes(this, args, "path", |attributes, [path]: [String; 1]| attributes.path = Some(path))
     });
-    context.add_function("group", |this: This<Value>, with: Arguments| {
-        extend(this, with, "group", |question, [group]: [String; 1]| question.group = group)
+    context.add_function("group", |this: This<Value>, args: Arguments| {
+        with_attributes(this, args, "group", |attributes, [group]: [String; 1]| attributes.group = group)
     });
-    context.add_function("resource", |this: This<Value>, with: Arguments| {
-        extend(this, with, "resource", |question, [resource]: [String; 1]| question.resource = resource)
-    });
-    context.add_function("subresource", |this: This<Value>, with: Arguments| {
-        extend(this, with, "subresource", |question, [part]: [String; 1]| question.subresource = part)
-    });
-    context.add_function("namespace", |this: This<Value>, with: Arguments| {
-        extend(this, with, "namespace", |question, [namespace]: [String; 1]| question.namespace = namespace)
-    });
-    context.add_function("name", |this: This<Value>, with: Arguments| {
-        extend(this, with, "name", |question, [name]: [String; 1]| question.name = name)
-    });
-    context.add_function("fieldSelector", |this: This<Value>, with: Arguments| {
-        extend(this, with, "fieldSelector", |question, [selector]: [String; 1]| {
-            question.field_selector = selector;
+    context.add_function("resource", |this: This<Value>, args: Arguments| {
+        with_attributes(this, args, "resource", |attributes, [resource]: [String; 1]| {
+            attributes.resource = resource
         })
     });
-    context.add_function("labelSelector", |this: This<Value>, with: Arguments| {
-        extend(this, with, "labelSelector", |question, [selector]: [String; 1]| {
-            question.label_selector = selector;
+    context.add_function("subresource", |this: This<Value>, args: Arguments| {
+        with_attributes(this, args, "subresource", |attributes, [part]: [String; 1]| {
+            attributes.subresource = part
         })
     });
-    context.add_function("serviceAccount", |this: This<Value>, with: Arguments| {
-        extend(this, with, "serviceAccount", |question, [namespace, name]: [String; 2]| {
-            question.service_account = Some((namespace, name));
+    context.add_function("namespace", |this: This<Value>, args: Arguments| {
+        with_attributes(this, args, "namespace", |attributes, [namespace]: [String; 1]| {
+            attributes.namespace = namespace
+        })
+    });
+    context.add_function("name", |this: This<Value>, args: Arguments| {
+        with_attributes(this, args, "name", |attributes, [name]: [String; 1]| attributes.name = name)
+    });
+    context.add_function("fieldSelector", |this: This<Value>, args: Arguments| {
+        with_attributes(this, args, "fieldSelector", |attributes, [selector]: [String; 1]| {
+            attributes.field_selector = selector;
+        })
+    });
+    context.add_function("labelSelector", |this: This<Value>, args: Arguments| {
+        with_attributes(this, args, "labelSelector", |attributes, [selector]: [String; 1]| {
+            attributes.label_selector = selector;
+        })
+    });
+    context.add_function("serviceAccount", |this: This<Value>, args: Arguments| {
+        with_attributes(this, args, "serviceAccount", |attributes, [namespace, name]: [String; 2]| {
+            attributes.service_account = Some((namespace, name));
         })
     });
     context.add_function("check", check);
-    context.add_function("allowed", |this: This<Value>| decided(&this, |it| it.is_allowed.into()));
-    context.add_function("reason", |this: This<Value>| decided(&this, |it| it.reason.as_str().into()));
-    context.add_function("errored", |this: This<Value>| decided(&this, |it| (!it.error.is_empty()).into()));
-    context.add_function("error", |this: This<Value>| decided(&this, |it| it.error.as_str().into()));
+    context.add_function("allowed", |this: This<Value>| read_decision(&this, |it| it.is_allowed.into()));
+    context.add_function("reason", |this: This<Value>| read_decision(&this, |it| it.reason.as_str().into()));
+    context.add_function("errored", |this: This<Value>| {
+        read_decision(&this, |it| (!it.error.is_empty()).into())
+    });
+    context.add_function("error", |this: This<Value>| read_decision(&this, |it| it.error.as_str().into()));
 }
 
 /// The question with one more thing said.
-fn extend<const N: usize>(
+fn with_attributes<const N: usize>(
     This(this): This<Value>,
-    Arguments(with): Arguments,
+    Arguments(args): Arguments,
     function: &str,
-    say: impl FnOnce(&mut Question, [String; N]),
+    set: impl FnOnce(&mut CheckAttributes, [String; N]),
 ) -> ResolveResult {
-    let mut asked = asked(&this)?.clone();
-    say(&mut asked.question, texts(&with, function)?);
-    Ok(Value::Opaque(Arc::new(asked)))
+    let mut builder = as_check(&this)?.clone();
+    set(&mut builder.attributes, string_args(&args, function)?);
+    Ok(Value::Opaque(Arc::new(builder)))
 }
 
-fn check(This(this): This<Value>, Arguments(with): Arguments) -> ResolveResult {
-    let Check { authority, mut question } = asked(&this)?.clone();
-    [question.verb] = texts(&with, "check")?;
-    Ok(Value::Opaque(Arc::new(authority.decide(&question))))
+fn check(This(this): This<Value>, Arguments(args): Arguments) -> ResolveResult {
+    let Check { authorizer, mut attributes } = as_check(&this)?.clone();
+    [attributes.verb] = string_args(&args, "check")?;
+    Ok(Value::Opaque(Arc::new(authorizer.decide(&attributes))))
 }
 
-fn asked(value: &Value) -> Result<&Check, ExecutionError> {
+fn as_check(value: &Value) -> Result<&Check, ExecutionError> {
     match value {
         Value::Opaque(opaque) => opaque.downcast_ref::<Check>().ok_or(ExecutionError::NoSuchOverload),
         _ => Err(ExecutionError::NoSuchOverload),
     }
 }
 
-fn decided(This(value): &This<Value>, read: impl FnOnce(&Decision) -> Value) -> ResolveResult {
+fn read_decision(This(value): &This<Value>, read: impl FnOnce(&Decision) -> Value) -> ResolveResult {
     match value {
         Value::Opaque(opaque) => opaque.downcast_ref().map(read).ok_or(ExecutionError::NoSuchOverload),
         _ => Err(ExecutionError::NoSuchOverload),
     }
 }
 
-fn texts<const N: usize>(with: &[Value], function: &str) -> Result<[String; N], ExecutionError> {
-    let texts = with.iter().map(|value| match value {
+fn string_args<const N: usize>(args: &[Value], function: &str) -> Result<[String; N], ExecutionError> {
+    let texts = args.iter().map(|value| match value {
         Value::String(text) => Ok(text.to_string()),
         _ => Err(ExecutionError::NoSuchOverload),
     });
@@ -178,19 +186,19 @@ mod tests {
 
     struct Views;
 
-    impl Authority for Views {
-        fn decide(&self, question: &Question) -> Decision {
-            let is_allowed = question.verb == "get" && question.resource == "pods";
-            let error = if question.verb == "fail" { "nobody there" } else { "" };
-            Decision { is_allowed, reason: format!("{question:?}"), error: error.to_owned() }
+    impl CheckAuthorizer for Views {
+        fn decide(&self, attributes: &CheckAttributes) -> Decision {
+            let is_allowed = attributes.verb == "get" && attributes.resource == "pods";
+            let error = if attributes.verb == "fail" { "nobody there" } else { "" };
+            Decision { is_allowed, reason: format!("{attributes:?}"), error: error.to_owned() }
         }
     }
 
     #[test]
     fn expressions_ask_what_is_allowed() {
-        let request = Question { resource: "pods".into(), ..Question::default() };
+        let request = CheckAttributes { resource: "pods".into(), ..CheckAttributes::default() };
         let variables = [
-            ("authorizer", authorizer(Arc::new(Views), Question::default())),
+            ("authorizer", authorizer(Arc::new(Views), CheckAttributes::default())),
             ("authorizer.requestResource", authorizer(Arc::new(Views), request)),
         ];
         let run = |source: &str| {

@@ -29,22 +29,25 @@ const TYPES: [&str; 14] = [
 
 /// Why an expression has no type.
 #[derive(Debug)]
-pub(super) struct Fault {
+pub(super) struct TypeError {
     /// The number that the parser gave the part which is wrong; 0 where that is not known.
     pub(super) id: u64,
-    pub(super) why: String,
+    pub(super) message: String,
 }
 
-impl From<String> for Fault {
-    fn from(why: String) -> Self {
-        Self { id: 0, why }
+impl From<String> for TypeError {
+    fn from(message: String) -> Self {
+        Self { id: 0, message }
     }
 }
 
 /// The type of `expression`, in which `variables` are known.
-pub(super) fn check<'s>(expression: &IdedExpr, variables: &[(&str, Type<'s>)]) -> Result<Type<'s>, Fault> {
+pub(super) fn check<'s>(
+    expression: &IdedExpr,
+    variables: &[(&str, Type<'s>)],
+) -> Result<Type<'s>, TypeError> {
     let known = variables.iter().map(|(name, ty)| ((*name).to_owned(), ty.clone())).collect();
-    Scope(known).of(expression)
+    Scope(known).type_of(expression)
 }
 
 /// The variables that are known; later ones hide earlier ones.
@@ -55,15 +58,15 @@ impl<'s> Scope<'s> {
         self.0.iter().rev().find(|(known, _)| known == name).map(|(_, ty)| ty)
     }
 
-    fn of(&mut self, expression: &IdedExpr) -> Result<Type<'s>, Fault> {
+    fn type_of(&mut self, expression: &IdedExpr) -> Result<Type<'s>, TypeError> {
         // What macros have written has no number: the mistake is in what lies around it.
-        self.found(expression).map_err(|fault| match fault.id {
-            0 => Fault { id: expression.id, ..fault },
-            _ => fault,
+        self.infer(expression).map_err(|error| match error.id {
+            0 => TypeError { id: expression.id, ..error },
+            _ => error,
         })
     }
 
-    fn found(&mut self, expression: &IdedExpr) -> Result<Type<'s>, Fault> {
+    fn infer(&mut self, expression: &IdedExpr) -> Result<Type<'s>, TypeError> {
         match &expression.expr {
             Expr::Literal(literal) => Ok(match literal {
                 LiteralValue::Boolean(_) => Type::Bool,
@@ -84,59 +87,60 @@ impl<'s> Scope<'s> {
             Expr::Select(select) => self.select(select),
             Expr::Call(call) => self.call(call),
             Expr::List(list) => {
-                let types = list.elements.iter().map(|one| self.of(one)).collect::<Result<Vec<_>, _>>()?;
-                Ok(Type::List(Box::new(common(types))))
+                let types =
+                    list.elements.iter().map(|one| self.type_of(one)).collect::<Result<Vec<_>, _>>()?;
+                Ok(Type::List(Box::new(common_type(types))))
             }
             Expr::Map(map) => {
                 let (mut keys, mut values) = (Vec::new(), Vec::new());
                 for entry in &map.entries {
                     if let EntryExpr::MapEntry(entry) = &entry.expr {
-                        keys.push(self.of(&entry.key)?);
-                        values.push(self.of(&entry.value)?);
+                        keys.push(self.type_of(&entry.key)?);
+                        values.push(self.type_of(&entry.value)?);
                     }
                 }
                 // A type that holds another twice could double with every macro. Such keys fail anyway.
-                let key = match common(keys) {
+                let key = match common_type(keys) {
                     Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
                     key => key,
                 };
-                Ok(Type::Map(Box::new(key), Box::new(common(values))))
+                Ok(Type::Map(Box::new(key), Box::new(common_type(values))))
             }
             Expr::Struct(literal) => {
                 let mut fields = Vec::new();
                 for entry in &literal.entries {
                     if let EntryExpr::StructField(field) = &entry.expr {
-                        fields.push((field.field.as_str(), self.of(&field.value)?));
+                        fields.push((field.field.as_str(), self.type_of(&field.value)?));
                     }
                 }
-                made(&literal.type_name, &fields).map_err(Fault::from)
+                struct_type(&literal.type_name, &fields).map_err(TypeError::from)
             }
             Expr::Comprehension(comprehension) => self.comprehension(comprehension),
             Expr::Unspecified => Err("an expression is missing".to_owned().into()),
         }
     }
 
-    fn select(&mut self, select: &SelectExpr) -> Result<Type<'s>, Fault> {
+    fn select(&mut self, select: &SelectExpr) -> Result<Type<'s>, TypeError> {
         let known = match &select.operand.expr {
             Expr::Ident(name) => self.find(name),
             _ => None,
         };
         // A variable with many fields is not copied for one of them.
         let field = match known {
-            Some(operand) => member(operand, &select.field)?,
-            None => member(&self.of(&select.operand)?, &select.field)?,
+            Some(operand) => field_type(operand, &select.field)?,
+            None => field_type(&self.type_of(&select.operand)?, &select.field)?,
         };
         Ok(if select.test { Type::Bool } else { field })
     }
 
-    fn call(&mut self, call: &CallExpr) -> Result<Type<'s>, Fault> {
+    fn call(&mut self, call: &CallExpr) -> Result<Type<'s>, TypeError> {
         let name = call.func_name.as_str();
         if name == operators::OPT_SELECT
             && let [operand, field] = &call.args[..]
         {
-            let operand = self.of(operand)?;
+            let operand = self.type_of(operand)?;
             let field = match &field.expr {
-                Expr::Literal(LiteralValue::String(name)) => member(&operand, name.inner())?,
+                Expr::Literal(LiteralValue::String(name)) => field_type(&operand, name.inner())?,
                 _ => Type::Dyn,
             };
             return Ok(if let Type::Optional(_) = field { field } else { Type::Optional(Box::new(field)) });
@@ -145,59 +149,59 @@ impl<'s> Scope<'s> {
         let known = match &call.target {
             // `sets.contains(…)` is a function of that name, unless there is a variable `sets`.
             Some(target) => match &target.expr {
-                Expr::Ident(space)
-                    if self.find(space).is_none()
-                        && !overloads(&format!("{space}.{name}"), false).is_empty() =>
+                Expr::Ident(namespace)
+                    if self.find(namespace).is_none()
+                        && !overloads(&format!("{namespace}.{name}"), false).is_empty() =>
                 {
-                    overloads(&format!("{space}.{name}"), false)
+                    overloads(&format!("{namespace}.{name}"), false)
                 }
                 _ => {
-                    arguments.push(self.of(target)?);
+                    arguments.push(self.type_of(target)?);
                     overloads(name, true)
                 }
             },
             None => overloads(name, false),
         };
-        let on_receiver = !arguments.is_empty();
+        let has_receiver = !arguments.is_empty();
         for argument in &call.args {
-            arguments.push(self.of(argument)?);
+            arguments.push(self.type_of(argument)?);
         }
         // What is found out by authorizer checks and the like is known only when it runs.
-        if on_receiver && matches!(arguments[0], Type::Dyn) && known.is_empty() {
+        if has_receiver && matches!(arguments[0], Type::Dyn) && known.is_empty() {
             return Ok(Type::Dyn);
         }
         if known.is_empty() {
             return Err(format!("undeclared reference to '{name}' (in container '')").into());
         }
-        resolve_overload(name, known, arguments, on_receiver).map_err(Fault::from)
+        resolve_overload(name, known, arguments, has_receiver).map_err(TypeError::from)
     }
 
     /// A macro such as `all` or `map`, as the parser writes it out.
-    fn comprehension(&mut self, one: &ComprehensionExpr) -> Result<Type<'s>, Fault> {
-        let (is_list, key, value) = match self.of(&one.iter_range)? {
+    fn comprehension(&mut self, one: &ComprehensionExpr) -> Result<Type<'s>, TypeError> {
+        let (is_list, key, value) = match self.type_of(&one.iter_range)? {
             Type::List(item) => (true, Type::Int, *item),
             Type::Map(key, value) => (false, *key, *value),
             Type::Dyn | Type::Null => (false, Type::Dyn, Type::Dyn),
             other => {
-                let why = format!("expression of type '{other}' cannot be range of a comprehension");
-                return Err(why.into());
+                let message = format!("expression of type '{other}' cannot be range of a comprehension");
+                return Err(message.into());
             }
         };
-        let initial = self.of(&one.accu_init)?;
+        let initial = self.type_of(&one.accu_init)?;
         let before = self.0.len();
         match &one.iter_var2 {
             Some(second) => self.0.extend([(one.iter_var.clone(), key), (second.clone(), value)]),
             None => self.0.push((one.iter_var.clone(), if is_list { value } else { key })),
         }
         self.0.push((one.accu_var.clone(), initial.clone()));
-        let stepped = self.of(&one.loop_cond).and_then(|_| self.of(&one.loop_step));
+        let stepped = self.type_of(&one.loop_cond).and_then(|_| self.type_of(&one.loop_step));
         self.0.truncate(before);
         let stepped = stepped?;
-        if !initial.fits(&stepped) {
+        if !initial.is_compatible(&stepped) {
             return Err(format!("expected type '{initial}' but found '{stepped}'").into());
         }
         self.0.push((one.accu_var.clone(), stepped));
-        let result = self.of(&one.result);
+        let result = self.type_of(&one.result);
         self.0.truncate(before);
         result
     }
@@ -211,23 +215,23 @@ pub(super) fn resolve_overload<'s>(
     name: &str,
     known: &[Overload],
     mut arguments: Vec<Type<'s>>,
-    on_receiver: bool,
+    has_receiver: bool,
 ) -> Result<Type<'s>, String> {
     // What is looked up in a value that may be absent may be absent itself.
-    let behind = match (name, arguments.first()) {
+    let inner = match (name, arguments.first()) {
         (operators::INDEX | operators::OPT_INDEX, Some(Type::Optional(value))) => Some((**value).clone()),
         _ => None,
     };
-    let is_optional = behind.is_some();
-    if let Some(value) = behind {
+    let is_optional = inner.is_some();
+    if let Some(value) = inner {
         arguments[0] = value;
     }
-    let fitting: Vec<Type<'s>> = known.iter().filter_map(|one| result(one, &arguments)).collect();
-    if fitting.is_empty() {
-        let arguments = shown(&arguments, on_receiver);
+    let matching: Vec<Type<'s>> = known.iter().filter_map(|one| result_type(one, &arguments)).collect();
+    if matching.is_empty() {
+        let arguments = format_arguments(&arguments, has_receiver);
         return Err(format!("found no matching overload for '{name}' applied to '{arguments}'"));
     }
-    Ok(match common(fitting) {
+    Ok(match common_type(matching) {
         found @ Type::Optional(_) => found,
         found if is_optional => Type::Optional(Box::new(found)),
         found => found,
@@ -236,14 +240,14 @@ pub(super) fn resolve_overload<'s>(
 
 /// The type of a struct literal. Only mutating admission policies make such: patches, and objects whose
 /// fields are known when they are applied.
-fn made<'s>(name: &str, fields: &[(&str, Type<'s>)]) -> Result<Type<'s>, String> {
+fn struct_type<'s>(name: &str, fields: &[(&str, Type<'s>)]) -> Result<Type<'s>, String> {
     match name {
         "JSONPatch" => {
             for (field, found) in fields {
-                let wanted = of_patch(field)?;
-                if !wanted.fits(found) {
+                let expected = json_patch_field_type(field)?;
+                if !expected.is_compatible(found) {
                     return Err(format!(
-                        "expected type of field '{field}' is '{wanted}' but provided type is '{found}'"
+                        "expected type of field '{field}' is '{expected}' but provided type is '{found}'"
                     ));
                 }
             }
@@ -256,7 +260,7 @@ fn made<'s>(name: &str, fields: &[(&str, Type<'s>)]) -> Result<Type<'s>, String>
 }
 
 /// The type of a field of a `JSONPatch`.
-fn of_patch<'s>(field: &str) -> Result<Type<'s>, String> {
+fn json_patch_field_type<'s>(field: &str) -> Result<Type<'s>, String> {
     match field {
         "from" | "op" | "path" => Ok(Type::String),
         "value" => Ok(Type::Dyn),
@@ -265,45 +269,47 @@ fn of_patch<'s>(field: &str) -> Result<Type<'s>, String> {
 }
 
 /// The type of a member of a value.
-pub(super) fn member<'s>(operand: &Type<'s>, field: &str) -> Result<Type<'s>, String> {
+pub(super) fn field_type<'s>(operand: &Type<'s>, field: &str) -> Result<Type<'s>, String> {
     match operand {
         Type::Object(_) | Type::Record(_) => {
             operand.field(field).ok_or_else(|| format!("undefined field '{field}'"))
         }
         Type::Map(_, value) => Ok((**value).clone()),
-        Type::Optional(value) => Ok(Type::Optional(Box::new(member(value, field)?))),
+        Type::Optional(value) => Ok(Type::Optional(Box::new(field_type(value, field)?))),
         Type::Dyn | Type::Free => Ok(Type::Dyn),
         Type::Named("authorizer") if field == "requestResource" => Ok(Type::Named("resourceCheck")),
-        Type::Named("JSONPatch") => of_patch(field),
+        Type::Named("JSONPatch") => json_patch_field_type(field),
         Type::Named("Object") => Ok(Type::Dyn),
         other => Err(format!("type '{other}' does not support field selection")),
     }
 }
 
 /// The type that all have, or `dyn`.
-pub(super) fn common(types: Vec<Type<'_>>) -> Type<'_> {
+pub(super) fn common_type(types: Vec<Type<'_>>) -> Type<'_> {
     let types = types.into_iter();
-    types.reduce(|one, other| if one.fits(&other) { one.or(other) } else { Type::Dyn }).unwrap_or(Type::Free)
+    types
+        .reduce(|one, other| if one.is_compatible(&other) { one.unify(other) } else { Type::Dyn })
+        .unwrap_or(Type::Free)
 }
 
 /// What an overload gives for these arguments; `None` when it does not take them.
-fn result<'s>(overload: &Overload, arguments: &[Type<'s>]) -> Option<Type<'s>> {
+fn result_type<'s>(overload: &Overload, arguments: &[Type<'s>]) -> Option<Type<'s>> {
     let mut bound = BTreeMap::new();
-    let takes = overload.takes.len() == arguments.len()
-        && overload.takes.iter().zip(arguments).all(|(pattern, ty)| matches(pattern, ty, &mut bound));
-    takes.then(|| filled(&overload.gives, &bound))
+    let takes = overload.params.len() == arguments.len()
+        && overload.params.iter().zip(arguments).all(|(pattern, ty)| matches(pattern, ty, &mut bound));
+    takes.then(|| substitute(&overload.result, &bound))
 }
 
 fn matches<'s>(pattern: &Pattern, ty: &Type<'s>, bound: &mut BTreeMap<char, Type<'s>>) -> bool {
     match (pattern, ty) {
-        (Pattern::Any(name), ty) => {
+        (Pattern::Param(name), ty) => {
             let before = bound.remove(name).unwrap_or(Type::Free);
-            let fits = before.fits(ty);
-            bound.insert(*name, before.or(ty.clone()));
+            let fits = before.is_compatible(ty);
+            bound.insert(*name, before.unify(ty.clone()));
             fits
         }
         (_, Type::Dyn | Type::Free) => true,
-        (Pattern::One(one), ty) => one.fits(ty) && !matches!(ty, Type::Null),
+        (Pattern::Exact(one), ty) => one.is_compatible(ty) && !matches!(ty, Type::Null),
         (Pattern::List(item), Type::List(ty)) | (Pattern::Optional(item), Type::Optional(ty)) => {
             matches(item, ty, bound)
         }
@@ -312,20 +318,22 @@ fn matches<'s>(pattern: &Pattern, ty: &Type<'s>, bound: &mut BTreeMap<char, Type
     }
 }
 
-fn filled<'s>(pattern: &Pattern, bound: &BTreeMap<char, Type<'s>>) -> Type<'s> {
+fn substitute<'s>(pattern: &Pattern, bound: &BTreeMap<char, Type<'s>>) -> Type<'s> {
     match pattern {
-        Pattern::Any(name) => bound.get(name).cloned().unwrap_or_default(),
-        Pattern::List(item) => Type::List(Box::new(filled(item, bound))),
-        Pattern::Optional(value) => Type::Optional(Box::new(filled(value, bound))),
-        Pattern::Map(key, value) => Type::Map(Box::new(filled(key, bound)), Box::new(filled(value, bound))),
-        Pattern::One(ty) => ty.clone(),
+        Pattern::Param(name) => bound.get(name).cloned().unwrap_or_default(),
+        Pattern::List(item) => Type::List(Box::new(substitute(item, bound))),
+        Pattern::Optional(value) => Type::Optional(Box::new(substitute(value, bound))),
+        Pattern::Map(key, value) => {
+            Type::Map(Box::new(substitute(key, bound)), Box::new(substitute(value, bound)))
+        }
+        Pattern::Exact(ty) => ty.clone(),
     }
 }
 
-fn shown(arguments: &[Type<'_>], on_receiver: bool) -> String {
+fn format_arguments(arguments: &[Type<'_>], has_receiver: bool) -> String {
     let list = |types: &[Type<'_>]| types.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match arguments {
-        [receiver, rest @ ..] if on_receiver => format!("{receiver}.({})", list(rest)),
+        [receiver, rest @ ..] if has_receiver => format!("{receiver}.({})", list(rest)),
         all => format!("({})", list(all)),
     }
 }
@@ -345,7 +353,7 @@ mod tests {
             "m": {"type": "object", "additionalProperties": {"type": "string"}},
             "t": {"type": "string", "format": "date-time"}, "any": {"x-kubernetes-int-or-string": true}}});
         let schema = from_crd(&schema).unwrap();
-        let of = |source: &str| match Program::compile(source, &[("self", Type::of(&schema))]) {
+        let of = |source: &str| match Program::compile(source, &[("self", Type::from_schema(&schema))]) {
             Ok(program) => format!("{:?}", program.result),
             Err(error) => {
                 let told = error.lines().next().unwrap_or_default();

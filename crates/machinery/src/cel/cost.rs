@@ -38,7 +38,7 @@ impl<'v> Bound<'v> {
         Self::Known(values.into())
     }
 
-    fn nothing() -> Self {
+    fn empty() -> Self {
         Self::known(Vec::new())
     }
 
@@ -57,12 +57,12 @@ impl<'v> Bound<'v> {
     }
 
     /// Steps that it takes to look through.
-    fn steps(&self) -> u64 {
+    fn traversal_cost(&self) -> u64 {
         self.weight() / BYTES_PER_STEP
     }
 
     /// How often a macro goes round on it.
-    fn rounds(&self) -> u64 {
+    fn iterations(&self) -> u64 {
         let count = |value: &&Value| match value {
             Value::Array(items) => items.len() as u64,
             Value::Object(fields) => fields.len() as u64,
@@ -76,7 +76,7 @@ impl<'v> Bound<'v> {
     }
 
     /// Whether it can be nothing but a list or a map.
-    fn is_list(&self) -> bool {
+    fn is_collection(&self) -> bool {
         match self {
             Self::Known(values) => values.iter().all(|value| value.is_array() || value.is_object()),
             Self::Items(..) => true,
@@ -85,7 +85,7 @@ impl<'v> Bound<'v> {
     }
 
     /// What is in it.
-    fn inside(&self) -> Self {
+    fn item(&self) -> Self {
         let values = match self {
             Self::Known(values) => values,
             Self::Items(_, item) => return (**item).clone(),
@@ -102,7 +102,7 @@ impl<'v> Bound<'v> {
     }
 
     /// One of the two.
-    fn or(self, other: Self) -> Self {
+    fn union(self, other: Self) -> Self {
         match (&self, &other) {
             (Self::Known(one), Self::Known(more)) => {
                 // Each once: else there could be twice as many with every variable of a macro.
@@ -111,24 +111,24 @@ impl<'v> Bound<'v> {
                 all.dedup_by_key(|value| std::ptr::from_ref(*value));
                 Self::known(all)
             }
-            _ if self.is_list() && other.is_list() => {
-                Self::items(self.rounds().max(other.rounds()), self.inside().or(other.inside()))
+            _ if self.is_collection() && other.is_collection() => {
+                Self::items(self.iterations().max(other.iterations()), self.item().union(other.item()))
             }
             _ => Self::Computed(self.weight().max(other.weight())),
         }
     }
 
     /// One after the other.
-    fn and(&self, other: &Self) -> Self {
-        if self.is_list() && other.is_list() {
-            let count = self.rounds().saturating_add(other.rounds());
-            return Self::items(count, self.inside().or(other.inside()));
+    fn concat(&self, other: &Self) -> Self {
+        if self.is_collection() && other.is_collection() {
+            let count = self.iterations().saturating_add(other.iterations());
+            return Self::items(count, self.item().union(other.item()));
         }
         Self::Computed(self.weight().saturating_add(other.weight()))
     }
 
     fn field(&self, name: &str) -> Self {
-        let Self::Known(values) = self else { return self.inside() };
+        let Self::Known(values) = self else { return self.item() };
         let name = unescape(name);
         Self::known(values.iter().filter_map(|value| value.get(&name)).collect())
     }
@@ -146,16 +146,16 @@ fn weight(value: &Value) -> u64 {
 }
 
 /// The most steps that `expression` can take where variables have these values.
-pub(super) fn worst(expression: &IdedExpr, variables: &[(&str, &Value)]) -> u64 {
+pub(super) fn worst_case(expression: &IdedExpr, variables: &[(&str, &Value)]) -> u64 {
     let known = variables.iter().map(|(name, value)| ((*name).to_owned(), Bound::known(vec![value])));
-    Scope(known.collect()).of(expression).0
+    Scope(known.collect()).visit(expression).0
 }
 
 struct Scope<'v>(Vec<(String, Bound<'v>)>);
 
 impl<'v> Scope<'v> {
     /// Cost and result.
-    fn of(&mut self, expression: &IdedExpr) -> (u64, Bound<'v>) {
+    fn visit(&mut self, expression: &IdedExpr) -> (u64, Bound<'v>) {
         match &expression.expr {
             Expr::Literal(LiteralValue::String(text)) => (0, Bound::Computed(text.inner().len() as u64)),
             Expr::Literal(LiteralValue::Bytes(bytes)) => (0, Bound::Computed(bytes.inner().len() as u64)),
@@ -165,7 +165,7 @@ impl<'v> Scope<'v> {
                 (1, found.map_or(Bound::SCALAR, |(_, bound)| bound.clone()))
             }
             Expr::Select(select) => {
-                let (cost, operand) = self.of(&select.operand);
+                let (cost, operand) = self.visit(&select.operand);
                 if select.test {
                     return (cost, Bound::SCALAR);
                 }
@@ -192,10 +192,10 @@ impl<'v> Scope<'v> {
     }
 
     /// What several cost together, and what each comes to.
-    fn all<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Vec<Bound<'v>>) {
+    fn visit_all<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Vec<Bound<'v>>) {
         let (mut cost, mut results) = (1_u64, Vec::new());
         for part in parts {
-            let (more, result) = self.of(part);
+            let (more, result) = self.visit(part);
             cost = cost.saturating_add(more);
             results.push(result);
         }
@@ -204,68 +204,68 @@ impl<'v> Scope<'v> {
 
     /// A list or a map that is written out.
     fn literal<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Bound<'v>) {
-        let (cost, parts) = self.all(parts);
+        let (cost, parts) = self.visit_all(parts);
         let count = parts.len() as u64;
-        let item = parts.into_iter().reduce(Bound::or);
+        let item = parts.into_iter().reduce(Bound::union);
         // What stands in for something absent is known, too.
-        (cost, item.map_or_else(Bound::nothing, |item| Bound::items(count, item)))
+        (cost, item.map_or_else(Bound::empty, |item| Bound::items(count, item)))
     }
 
     fn call(&mut self, call: &CallExpr) -> (u64, Bound<'v>) {
         if call.func_name == operators::CONDITIONAL
             && let [condition, one, other] = &call.args[..]
         {
-            let ((a, _), (b, one), (c, other)) = (self.of(condition), self.of(one), self.of(other));
-            return (a.saturating_add(b.max(c)), one.or(other));
+            let ((a, _), (b, one), (c, other)) = (self.visit(condition), self.visit(one), self.visit(other));
+            return (a.saturating_add(b.max(c)), one.union(other));
         }
-        let (cost, parts) = self.all(call.target.as_deref().into_iter().chain(&call.args));
+        let (cost, parts) = self.visit_all(call.target.as_deref().into_iter().chain(&call.args));
         if matches!(call.func_name.as_str(), operators::LOGICAL_AND | operators::LOGICAL_OR) {
             return (cost.saturating_sub(1), Bound::SCALAR);
         }
-        let (own, result) = of_function(call, &parts);
+        let (own, result) = call_cost(call, &parts);
         (cost.saturating_add(own), result)
     }
 
     fn comprehension(&mut self, one: &ComprehensionExpr) -> (u64, Bound<'v>) {
-        let (range_cost, range) = self.of(&one.iter_range);
-        let (init_cost, init) = self.of(&one.accu_init);
+        let (range_cost, range) = self.visit(&one.iter_range);
+        let (init_cost, init) = self.visit(&one.accu_init);
         let before = self.0.len();
-        let (rounds, item) = match &one.iter_range.expr {
+        let (iterations, item) = match &one.iter_range.expr {
             Expr::Call(call) if call.func_name == "@items" => (1, range),
-            _ => (range.rounds(), range.inside()),
+            _ => (range.iterations(), range.item()),
         };
         self.0.push((one.iter_var.clone(), item.clone()));
         if let Some(second) = &one.iter_var2 {
             self.0.push((second.clone(), item));
         }
         // What a round adds is what it makes of nothing.
-        let nothing = if init.is_list() { Bound::nothing() } else { Bound::Computed(0) };
+        let nothing = if init.is_collection() { Bound::empty() } else { Bound::Computed(0) };
         self.0.push((one.accu_var.clone(), nothing));
-        let (condition_cost, _) = self.of(&one.loop_cond);
-        let (step_cost, step) = self.of(&one.loop_step);
+        let (condition_cost, _) = self.visit(&one.loop_cond);
+        let (step_cost, step) = self.visit(&one.loop_step);
         self.0.truncate(before);
-        let made = if rounds == 0 {
+        let accumulated = if iterations == 0 {
             // A loop that does not go round gives a value a name.
             init
-        } else if step.is_list() {
-            init.and(&Bound::items(rounds.saturating_mul(step.rounds()), step.inside()))
+        } else if step.is_collection() {
+            init.concat(&Bound::items(iterations.saturating_mul(step.iterations()), step.item()))
         } else {
-            init.and(&Bound::Computed(rounds.saturating_mul(step.weight())))
+            init.concat(&Bound::Computed(iterations.saturating_mul(step.weight())))
         };
-        self.0.push((one.accu_var.clone(), made));
-        let (result_cost, result) = self.of(&one.result);
+        self.0.push((one.accu_var.clone(), accumulated));
+        let (result_cost, result) = self.visit(&one.result);
         self.0.truncate(before);
         let grows = matches!(one.accu_init.expr, Expr::List(_) | Expr::Map(_));
-        let copies = if grows { rounds.saturating_mul(rounds) / COPIES_PER_STEP } else { 0 };
+        let copies = if grows { iterations.saturating_mul(iterations) / COPIES_PER_STEP } else { 0 };
         let round = condition_cost.saturating_add(step_cost);
-        let cost = [range_cost, init_cost, rounds.saturating_mul(round), copies, result_cost];
+        let cost = [range_cost, init_cost, iterations.saturating_mul(round), copies, result_cost];
         (cost.into_iter().fold(0, u64::saturating_add), result)
     }
 }
 
 /// What a function costs beside its arguments, and what it comes to. `parts` are what it is called on, if
 /// it is, and its arguments.
-fn of_function<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
+fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
     let literal = |index: usize| match call.args.get(index).map(|argument| &argument.expr) {
         Some(Expr::Literal(literal)) => Some(literal),
         _ => None,
@@ -275,42 +275,49 @@ fn of_function<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
         // These answer something of what they are given.
         (
             operators::INDEX | operators::OPT_INDEX | "first" | "last" | "@optional" | "@flatOptional",
-            [of, ..],
+            [operand, ..],
         ) => {
-            return (0, of.inside());
+            return (0, operand.item());
         }
-        (operators::OPT_SELECT, [of, _]) => {
+        (operators::OPT_SELECT, [operand, _]) => {
             let found = match literal(1) {
-                Some(LiteralValue::String(name)) => of.field(name.inner()),
-                _ => of.inside(),
+                Some(LiteralValue::String(name)) => operand.field(name.inner()),
+                _ => operand.item(),
             };
             return (0, found);
         }
-        ("value" | "dyn" | "@items", [of]) | ("of" | "ofNonZeroValue", [_, of]) => return (0, of.clone()),
-        ("or" | "orValue", [one, other]) => return (0, one.clone().or(other.clone())),
-        ("sort" | "reverse" | "distinct" | "slice" | "@sortByAssociatedKeys", [of, ..]) if of.is_list() => {
-            of.clone()
+        ("value" | "dyn" | "@items", [operand]) | ("of" | "ofNonZeroValue", [_, operand]) => {
+            return (0, operand.clone());
         }
-        ("flatten", [of, ..]) if of.is_list() => {
-            let each = of.inside();
-            Bound::items(of.rounds().saturating_mul(each.rounds().max(1)), each.inside().or(each))
+        ("or" | "orValue", [one, other]) => return (0, one.clone().union(other.clone())),
+        ("sort" | "reverse" | "distinct" | "slice" | "@sortByAssociatedKeys", [operand, ..])
+            if operand.is_collection() =>
+        {
+            operand.clone()
         }
-        (operators::ADD, [one, other]) if one.is_list() && other.is_list() => {
-            let both = one.and(other);
-            return (both.rounds() / COPIES_PER_STEP, both);
+        ("flatten", [operand, ..]) if operand.is_collection() => {
+            let each = operand.item();
+            Bound::items(
+                operand.iterations().saturating_mul(each.iterations().max(1)),
+                each.item().union(each),
+            )
         }
-        ("@mapInsert", [of, added @ ..]) => {
-            let added = added.iter().cloned().reduce(Bound::or).unwrap_or_else(Bound::nothing);
-            return (0, of.and(&Bound::items(1, added)));
+        (operators::ADD, [one, other]) if one.is_collection() && other.is_collection() => {
+            let both = one.concat(other);
+            return (both.iterations() / COPIES_PER_STEP, both);
         }
-        (name, _) if is_question(name) => return (whole() / BYTES_PER_STEP, Bound::SCALAR),
-        ("join", [of, between @ ..]) => {
-            let between = between.iter().map(Bound::weight).fold(0, u64::saturating_add);
-            Bound::Computed(of.weight().saturating_add(of.rounds().saturating_mul(between)))
+        ("@mapInsert", [operand, added @ ..]) => {
+            let added = added.iter().cloned().reduce(Bound::union).unwrap_or_else(Bound::empty);
+            return (0, operand.concat(&Bound::items(1, added)));
+        }
+        (name, _) if returns_scalar(name) => return (whole() / BYTES_PER_STEP, Bound::SCALAR),
+        ("join", [operand, separator @ ..]) => {
+            let separator = separator.iter().map(Bound::weight).fold(0, u64::saturating_add);
+            Bound::Computed(operand.weight().saturating_add(operand.iterations().saturating_mul(separator)))
         }
         // Each occurrence may become the whole of another text.
-        ("replace", [of, _, by, ..]) => {
-            Bound::Computed(of.weight().saturating_mul(by.weight().saturating_add(1)))
+        ("replace", [operand, _, by, ..]) => {
+            Bound::Computed(operand.weight().saturating_mul(by.weight().saturating_add(1)))
         }
         ("format", _) => Bound::Computed(whole().saturating_mul(SCALAR_BYTES)),
         // As long as a number says, which may be any.
@@ -323,11 +330,11 @@ fn of_function<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
         _ => Bound::Computed(whole()),
     };
     // Texts are looked through faster than steps are made.
-    (result.steps(), result)
+    (result.traversal_cost(), result)
 }
 
 /// Whether a function says yes or no, or how many.
-fn is_question(name: &str) -> bool {
+fn returns_scalar(name: &str) -> bool {
     matches!(
         name,
         operators::LOGICAL_AND
@@ -356,7 +363,7 @@ mod tests {
     #[test]
     fn what_is_named_again_and_again_counts_once() {
         let value = Value::Null;
-        let all = (0..64).fold(Bound::known(vec![&value]), |all, _| all.clone().or(all));
+        let all = (0..64).fold(Bound::known(vec![&value]), |all, _| all.clone().union(all));
         assert!(matches!(all, Bound::Known(values) if values.len() == 1));
     }
 }

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, operators};
 use coracle_api::schema::{Node, Schema, Type as Json};
 
-use super::check::{common, member, resolve_overload};
+use super::check::{common_type, field_type, resolve_overload};
 use super::functions::overloads;
 use super::types::{Type, format, unescape};
 use functions::Range;
@@ -30,7 +30,7 @@ const STRUCT_COST: u64 = 40;
 #[derive(Clone, Debug)]
 pub enum Size<'s> {
     /// As much as its schema allows.
-    Of(&'s Schema),
+    Schema(&'s Schema),
     /// The same of a value that may be absent.
     Optional(&'s Schema),
     /// A number, a truth value or a key: nothing that goes on.
@@ -51,7 +51,7 @@ impl<'s> Size<'s> {
     /// Items, or bytes of text.
     fn count(&self) -> u64 {
         match self {
-            Self::Of(schema) | Self::Optional(schema) => elements(schema),
+            Self::Schema(schema) | Self::Optional(schema) => max_elements(schema),
             Self::Scalar => 1,
             Self::Text(count) | Self::List(count, _) | Self::Map(count, ..) => *count,
             Self::Record(_) => 0,
@@ -61,8 +61,8 @@ impl<'s> Size<'s> {
 
     fn ty(&self) -> Type<'s> {
         match self {
-            Self::Of(schema) => Type::of(schema),
-            Self::Optional(schema) => Type::Optional(Box::new(Type::of(schema))),
+            Self::Schema(schema) => Type::from_schema(schema),
+            Self::Optional(schema) => Type::Optional(Box::new(Type::from_schema(schema))),
             Self::Scalar | Self::Undeclared => Type::Dyn,
             Self::Text(_) => Type::String,
             Self::List(_, item) => Type::List(Box::new(item.ty())),
@@ -76,9 +76,9 @@ impl<'s> Size<'s> {
     /// What a list or a map holds.
     fn item(&self) -> Option<Self> {
         match self {
-            Self::Of(schema) | Self::Optional(schema) => match (schema.item(), &schema.additional) {
-                (Some(item), _) => Some(Self::Of(item)),
-                (None, Some(value)) => Some(Self::Of(value.schema())),
+            Self::Schema(schema) | Self::Optional(schema) => match (schema.item(), &schema.additional) {
+                (Some(item), _) => Some(Self::Schema(item)),
+                (None, Some(value)) => Some(Self::Schema(value.schema())),
                 (None, None) => None,
             },
             Self::List(_, item) | Self::Map(_, _, item) => Some((**item).clone()),
@@ -89,7 +89,7 @@ impl<'s> Size<'s> {
     fn key(&self) -> Option<Self> {
         match self {
             // The keys of a schema's maps have no length.
-            Self::Of(schema) | Self::Optional(schema) if schema.is_map() => Some(Self::Text(0)),
+            Self::Schema(schema) | Self::Optional(schema) if schema.is_map() => Some(Self::Text(0)),
             Self::Map(_, key, _) => Some((**key).clone()),
             _ => None,
         }
@@ -98,9 +98,9 @@ impl<'s> Size<'s> {
     fn field(&self, name: &str) -> Option<Self> {
         match self {
             // The entries of a map are declared as what `map[key]` gives, not as fields.
-            Self::Of(schema) | Self::Optional(schema) if schema.is_map() => None,
-            Self::Of(schema) | Self::Optional(schema) => match schema.child(&unescape(name)) {
-                Some(child) => Some(Self::Of(child)),
+            Self::Schema(schema) | Self::Optional(schema) if schema.is_map() => None,
+            Self::Schema(schema) | Self::Optional(schema) => match schema.child(&unescape(name)) {
+                Some(child) => Some(Self::Schema(child)),
                 // The little of an object's metadata that rules see.
                 None => schema.embedded.then_some(Self::Text(REQUEST_BYTES - 2)),
             },
@@ -114,17 +114,17 @@ impl<'s> Size<'s> {
 }
 
 /// The most items of a list or a map, or bytes of a text; 0 where nothing can go on.
-fn elements(schema: &Schema) -> u64 {
+fn max_elements(schema: &Schema) -> u64 {
     let rules = schema.rules.as_deref();
     let limit = |of: fn(&coracle_api::schema::Rules) -> Option<u64>| rules.and_then(of);
     let fitting = |bytes_each: u64| (REQUEST_BYTES - 2) / bytes_each;
     match schema.ty {
         Json::Array => limit(|rules| rules.max_items)
-            .unwrap_or_else(|| fitting(schema.item().map_or(1, least_bytes).saturating_add(1))),
+            .unwrap_or_else(|| fitting(schema.item().map_or(1, min_json_bytes).saturating_add(1))),
         Json::Object => match schema.additional.as_ref().filter(|_| schema.is_map()).map(Node::schema) {
             // Two quotes, a key of two characters, a colon and a comma.
             Some(value) => limit(|rules| rules.max_properties)
-                .unwrap_or_else(|| fitting(least_bytes(value).saturating_add(6))),
+                .unwrap_or_else(|| fitting(min_json_bytes(value).saturating_add(6))),
             None => 0,
         },
         Json::String => match format(schema) {
@@ -148,7 +148,7 @@ fn elements(schema: &Schema) -> u64 {
 }
 
 /// The fewest bytes that a value takes in a request.
-fn least_bytes(schema: &Schema) -> u64 {
+fn min_json_bytes(schema: &Schema) -> u64 {
     match schema.ty {
         Json::String => match format(schema) {
             "duration" => 3,
@@ -158,8 +158,9 @@ fn least_bytes(schema: &Schema) -> u64 {
         },
         Json::Boolean => 4,
         Json::Object if !schema.is_map() => {
-            let needed = schema.fields.iter().filter(|field| field.required && field.node.default.is_none());
-            let each = needed.map(|field| field.name.len() as u64 + least_bytes(field.schema()) + 4);
+            let required =
+                schema.fields.iter().filter(|field| field.required && field.node.default.is_none());
+            let each = required.map(|field| field.name.len() as u64 + min_json_bytes(field.schema()) + 4);
             each.fold(2, u64::saturating_add)
         }
         Json::Object | Json::Array => 2,
@@ -168,21 +169,21 @@ fn least_bytes(schema: &Schema) -> u64 {
 }
 
 /// How many values of this schema fit into a request.
-pub(super) fn most_in_request(schema: &Schema) -> u64 {
-    REQUEST_BYTES / (least_bytes(schema) + 1)
+pub(super) fn max_cardinality(schema: &Schema) -> u64 {
+    REQUEST_BYTES / (min_json_bytes(schema) + 1)
 }
 
 /// The most steps that `expression` can take where these variables are as large as they may be.
-pub(super) fn worst(expression: &IdedExpr, variables: &[(&str, Size<'_>)]) -> u64 {
+pub(super) fn worst_case(expression: &IdedExpr, variables: &[(&str, Size<'_>)]) -> u64 {
     let schema = variables.iter().find_map(|(_, size)| match size {
-        Size::Of(schema) => Some(Size::Of(schema)),
+        Size::Schema(schema) => Some(Size::Schema(schema)),
         _ => None,
     });
     let known = variables.iter().map(|(name, size)| {
         let value = Value::declared(size.ty(), size.clone());
         ((*name).to_owned(), value)
     });
-    Scope { known: known.collect(), schema }.of(expression).0
+    Scope { variables: known.collect(), schema }.visit(expression).0
 }
 
 /// What is known of a value.
@@ -190,22 +191,22 @@ pub(super) fn worst(expression: &IdedExpr, variables: &[(&str, Size<'_>)]) -> u6
 pub(super) struct Value<'s> {
     ty: Type<'s>,
     /// How large it was found to be.
-    found: Option<Range>,
+    computed: Option<Range>,
     /// What is declared of the place where it comes from.
     declared: Option<Size<'s>>,
     /// What its variable was made of, where nothing else is known.
     bound: Option<Range>,
     /// Sizes of keys and of items or values.
-    inside: Option<(Range, Range)>,
+    entry_sizes: Option<(Range, Range)>,
 }
 
 impl<'s> Value<'s> {
     fn new(ty: Type<'s>) -> Self {
-        Self { ty, found: None, declared: None, bound: None, inside: None }
+        Self { ty, computed: None, declared: None, bound: None, entry_sizes: None }
     }
 
     fn sized(ty: Type<'s>, size: Range) -> Self {
-        Self { found: Some(size), ..Self::new(ty) }
+        Self { computed: Some(size), ..Self::new(ty) }
     }
 
     fn declared(ty: Type<'s>, size: Size<'s>) -> Self {
@@ -215,10 +216,10 @@ impl<'s> Value<'s> {
     fn known_size(&self) -> Option<Range> {
         let declared = || match &self.declared {
             None | Some(Size::Undeclared) => None,
-            Some(size) => Some(Range { least: 0, most: size.count() }),
+            Some(size) => Some(Range { min: 0, max: size.count() }),
         };
         let scalar = || functions::is_scalar(&self.ty).then_some(Range::ONE);
-        self.found.or_else(declared).or_else(scalar).or(self.bound)
+        self.computed.or_else(declared).or_else(scalar).or(self.bound)
     }
 
     fn size(&self) -> Range {
@@ -226,19 +227,19 @@ impl<'s> Value<'s> {
     }
 
     /// What another expression comes to that has this value.
-    fn again(self) -> Self {
-        Self { found: self.known_size(), declared: None, bound: None, ..self }
+    fn into_result(self) -> Self {
+        Self { computed: self.known_size(), declared: None, bound: None, ..self }
     }
 
     /// The same under a name.
-    fn named(self) -> Self {
-        Self { bound: self.known_size(), found: None, ..self }
+    fn into_binding(self) -> Self {
+        Self { bound: self.known_size(), computed: None, ..self }
     }
 }
 
 /// What is known of variables; later ones hide earlier ones.
 struct Scope<'s> {
-    known: Vec<(String, Value<'s>)>,
+    variables: Vec<(String, Value<'s>)>,
     /// The schema that a rule is about. kube-apiserver takes its size for that of whatever is reached from a value
     /// which no variable has, such as an item of what `map` made.
     schema: Option<Size<'s>>,
@@ -246,18 +247,18 @@ struct Scope<'s> {
 
 impl<'s> Scope<'s> {
     /// Cost and result.
-    fn of(&mut self, expression: &IdedExpr) -> (u64, Value<'s>) {
+    fn visit(&mut self, expression: &IdedExpr) -> (u64, Value<'s>) {
         match &expression.expr {
-            Expr::Literal(literal) => (0, of_literal(literal)),
+            Expr::Literal(literal) => (0, literal_value(literal)),
             Expr::Unspecified => (0, Value::new(Type::Dyn)),
             Expr::Ident(name) => {
-                let found = self.known.iter().rev().find(|(known, _)| known == name);
+                let found = self.variables.iter().rev().find(|(known, _)| known == name);
                 let value = found.map(|(_, value)| value.clone());
                 let of_type = || Value { declared: self.schema.clone(), ..Value::new(Type::Named("type")) };
                 (1, value.unwrap_or_else(of_type))
             }
             Expr::Select(select) => {
-                let (cost, operand) = self.of(&select.operand);
+                let (cost, operand) = self.visit(&select.operand);
                 if select.test {
                     // Asking is free.
                     return (cost, Value::new(Type::Bool));
@@ -266,17 +267,17 @@ impl<'s> Scope<'s> {
                     operand.ty,
                     Type::Map(..) | Type::Object(_) | Type::Record(_) | Type::Named(_) | Type::Free
                 );
-                let ty = member(&operand.ty, &select.field).unwrap_or_default();
-                let declared = self.behind(&operand, |size| size.field(&select.field));
+                let ty = field_type(&operand.ty, &select.field).unwrap_or_default();
+                let declared = self.child_size(&operand, |size| size.field(&select.field));
                 (cost.saturating_add(u64::from(own)), Value { declared, ..Value::new(ty) })
             }
             Expr::Call(call) => self.call(call),
             Expr::List(list) => {
-                let (cost, items) = self.all(list.elements.iter());
+                let (cost, items) = self.visit_all(list.elements.iter());
                 let size = Range::exactly(items.len());
-                let inside = Some((Range::ONE, functions::union(&items)));
-                let ty = Type::List(Box::new(common(items.into_iter().map(|item| item.ty).collect())));
-                (cost.saturating_add(LIST_COST), Value { inside, ..Value::sized(ty, size) })
+                let entry_sizes = Some((Range::ONE, functions::union(&items)));
+                let ty = Type::List(Box::new(common_type(items.into_iter().map(|item| item.ty).collect())));
+                (cost.saturating_add(LIST_COST), Value { entry_sizes, ..Value::sized(ty, size) })
             }
             Expr::Map(map) => self.map(map.entries.iter().filter_map(|entry| match &entry.expr {
                 EntryExpr::MapEntry(entry) => Some((&entry.key, &entry.value)),
@@ -287,50 +288,55 @@ impl<'s> Scope<'s> {
                     EntryExpr::StructField(field) => Some(&field.value),
                     EntryExpr::MapEntry(_) => None,
                 });
-                (self.all(fields).0.saturating_add(STRUCT_COST), Value::new(Type::Dyn))
+                (self.visit_all(fields).0.saturating_add(STRUCT_COST), Value::new(Type::Dyn))
             }
             Expr::Comprehension(one) if is_binding(one) => {
-                let (init_cost, init) = self.of(&one.accu_init);
-                let (cost, result) = self.within([(&one.accu_var, init.named())], &one.result);
-                (cost.saturating_add(init_cost).saturating_add(LIST_COST), result.again())
+                let (init_cost, init) = self.visit(&one.accu_init);
+                let (cost, result) = self.visit_with([(&one.accu_var, init.into_binding())], &one.result);
+                (cost.saturating_add(init_cost).saturating_add(LIST_COST), result.into_result())
             }
             Expr::Comprehension(comprehension) => self.comprehension(comprehension),
         }
     }
 
     /// What several cost together, and what each comes to.
-    fn all<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Vec<Value<'s>>) {
-        let (costs, values): (Vec<u64>, Vec<_>) = parts.map(|part| self.of(part)).unzip();
+    fn visit_all<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Vec<Value<'s>>) {
+        let (costs, values): (Vec<u64>, Vec<_>) = parts.map(|part| self.visit(part)).unzip();
         (costs.into_iter().fold(0, u64::saturating_add), values)
     }
 
     fn map<'e>(&mut self, entries: impl Iterator<Item = (&'e IdedExpr, &'e IdedExpr)>) -> (u64, Value<'s>) {
         let (keys, values): (Vec<_>, Vec<_>) = entries.unzip();
         let ((key_cost, keys), (value_cost, values)) =
-            (self.all(keys.into_iter()), self.all(values.into_iter()));
+            (self.visit_all(keys.into_iter()), self.visit_all(values.into_iter()));
         let size = Range::exactly(keys.len());
-        let inside = Some((functions::union(&keys), functions::union(&values)));
-        let of =
-            |values: Vec<Value<'s>>| Box::new(common(values.into_iter().map(|value| value.ty).collect()));
-        let value = Value { inside, ..Value::sized(Type::Map(of(keys), of(values)), size) };
+        let entry_sizes = Some((functions::union(&keys), functions::union(&values)));
+        let of = |values: Vec<Value<'s>>| {
+            Box::new(common_type(values.into_iter().map(|value| value.ty).collect()))
+        };
+        let value = Value { entry_sizes, ..Value::sized(Type::Map(of(keys), of(values)), size) };
         (key_cost.saturating_add(value_cost).saturating_add(MAP_COST), value)
     }
 
     /// What an expression comes to in which more variables are known.
-    fn within<'e, const N: usize>(
+    fn visit_with<'e, const N: usize>(
         &mut self,
         more: [(&'e String, Value<'s>); N],
         expression: &IdedExpr,
     ) -> (u64, Value<'s>) {
-        let before = self.known.len();
-        self.known.extend(more.into_iter().map(|(name, value)| (name.clone(), value)));
-        let result = self.of(expression);
-        self.known.truncate(before);
+        let before = self.variables.len();
+        self.variables.extend(more.into_iter().map(|(name, value)| (name.clone(), value)));
+        let result = self.visit(expression);
+        self.variables.truncate(before);
         result
     }
 
     /// What is declared of something within a value.
-    fn behind(&self, value: &Value<'s>, part: impl Fn(&Size<'s>) -> Option<Size<'s>>) -> Option<Size<'s>> {
+    fn child_size(
+        &self,
+        value: &Value<'s>,
+        part: impl Fn(&Size<'s>) -> Option<Size<'s>>,
+    ) -> Option<Size<'s>> {
         match &value.declared {
             None => self.schema.clone(),
             Some(size) => Some(part(size).unwrap_or(Size::Undeclared)),
@@ -342,39 +348,45 @@ impl<'s> Scope<'s> {
         if let "@optional" | "@flatOptional" = name
             && let [IdedExpr { expr: Expr::Comprehension(one), .. }] = &call.args[..]
         {
-            return self.of_optional(one, name == "@optional");
+            return self.opt_map(one, name == "@optional");
         }
         // `sets.contains(…)` is a function of that name, not of a variable.
-        let space = call.target.as_deref().and_then(|target| match &target.expr {
-            Expr::Ident(name) if !self.known.iter().any(|(known, _)| known == name) => Some(name.as_str()),
+        let namespace = call.target.as_deref().and_then(|target| match &target.expr {
+            Expr::Ident(name) if !self.variables.iter().any(|(known, _)| known == name) => {
+                Some(name.as_str())
+            }
             _ => None,
         });
-        let target = call.target.as_deref().filter(|_| space.is_none());
+        let target = call.target.as_deref().filter(|_| namespace.is_none());
         if name == operators::CONDITIONAL
             && let [condition, yes, no] = &call.args[..]
         {
             // Only one of the two is evaluated.
-            let ((first, _), (one, yes), (other, no)) = (self.of(condition), self.of(yes), self.of(no));
-            let inside = yes.inside.zip(no.inside).map(|(one, other)| (one.0.or(other.0), one.1.or(other.1)));
-            let size = yes.size().or(no.size());
-            let ty = common(vec![yes.ty, no.ty]);
-            return (first.saturating_add(one.max(other)), Value { inside, ..Value::sized(ty, size) });
+            let ((first, _), (one, yes), (other, no)) =
+                (self.visit(condition), self.visit(yes), self.visit(no));
+            let entry_sizes = yes
+                .entry_sizes
+                .zip(no.entry_sizes)
+                .map(|(one, other)| (one.0.union(other.0), one.1.union(other.1)));
+            let size = yes.size().union(no.size());
+            let ty = common_type(vec![yes.ty, no.ty]);
+            return (first.saturating_add(one.max(other)), Value { entry_sizes, ..Value::sized(ty, size) });
         }
-        let (cost, mut values) = self.all(target.into_iter().chain(&call.args));
+        let (cost, mut values) = self.visit_all(target.into_iter().chain(&call.args));
         if name == "dyn" && values.len() == 1 {
-            let value = values.remove(0).again();
+            let value = values.remove(0).into_result();
             return (cost.saturating_add(1), Value { ty: Type::Dyn, ..value });
         }
         let types = values.iter().map(|value| value.ty.clone()).collect();
-        let known = match space {
-            Some(space) => overloads(&format!("{space}.{name}"), false),
+        let known = match namespace {
+            Some(namespace) => overloads(&format!("{namespace}.{name}"), false),
             None => overloads(name, target.is_some()),
         };
         let ty = match (name, &call.args[..]) {
             (
                 operators::OPT_SELECT,
                 [_, IdedExpr { expr: Expr::Literal(LiteralValue::String(field)), .. }],
-            ) => match member(&values[0].ty, field.inner()).unwrap_or_default() {
+            ) => match field_type(&values[0].ty, field.inner()).unwrap_or_default() {
                 found @ Type::Optional(_) => found,
                 found => Type::Optional(Box::new(found)),
             },
@@ -387,15 +399,16 @@ impl<'s> Scope<'s> {
             Some(Expr::Literal(LiteralValue::Int(number))) => u64::try_from(*number.inner()).ok(),
             _ => None,
         };
-        let own = functions::cost(name, space, receiver, arguments, &literal);
-        let mut value = Value { found: own.size, ..Value::new(ty) };
+        let own = functions::cost(name, namespace, receiver, arguments, &literal);
+        let mut value = Value { computed: own.size, ..Value::new(ty) };
         match (name, &values[..]) {
             (operators::INDEX, [of, ..]) => {
-                value.found = of.inside.map(|(_, item)| item);
-                value.declared = self.behind(of, Size::item);
+                value.computed = of.entry_sizes.map(|(_, item)| item);
+                value.declared = self.child_size(of, Size::item);
             }
             (operators::ADD, [one, other]) => {
-                value.inside = one.inside.zip(other.inside).map(|(a, b)| (a.0.or(b.0), a.1.or(b.1)));
+                value.entry_sizes =
+                    one.entry_sizes.zip(other.entry_sizes).map(|(a, b)| (a.0.union(b.0), a.1.union(b.1)));
             }
             // kube-apiserver takes what may be absent for unbounded, and refuses messages that name it.
             (operators::OPT_SELECT, [of, _]) => {
@@ -404,11 +417,11 @@ impl<'s> Scope<'s> {
                     _ => "",
                 };
                 let field = of.declared.as_ref().and_then(|size| size.field(field));
-                value.found = field.map(|size| Range { least: 0, most: size.count() });
+                value.computed = field.map(|size| Range { min: 0, max: size.count() });
             }
-            ("value", [of]) => value.found = of.found,
+            ("value", [of]) => value.computed = of.computed,
             ("or" | "orValue", [one, other]) => {
-                value.found = one.found.zip(other.known_size()).map(|(a, b)| a.or(b))
+                value.computed = one.computed.zip(other.known_size()).map(|(a, b)| a.union(b))
             }
             _ => {}
         }
@@ -418,69 +431,70 @@ impl<'s> Scope<'s> {
     /// `target.optMap(name, made)`, or `optFlatMap`. cel-go writes them out as
     /// `target.hasValue() ? optional.of(cel.bind(name, target.value(), made)) : optional.none()`; here they are a loop
     /// over a list of one item or none.
-    fn of_optional(&mut self, one: &ComprehensionExpr, wraps: bool) -> (u64, Value<'s>) {
+    fn opt_map(&mut self, one: &ComprehensionExpr, wraps: bool) -> (u64, Value<'s>) {
         let target = match &one.iter_range.expr {
             Expr::Call(items) => items.args.first(),
             _ => None,
         };
-        let made = match &one.loop_step.expr {
+        let body = match &one.loop_step.expr {
             Expr::Call(step) => step.args.last().and_then(|added| match &added.expr {
                 Expr::List(list) => list.elements.first(),
                 _ => None,
             }),
             _ => None,
         };
-        let (Some(target), Some(made)) = (target, made) else { return (u64::MAX, Value::new(Type::Dyn)) };
-        let (asked, target) = self.of(target);
-        let asked = asked.saturating_add(1);
+        let (Some(target), Some(body)) = (target, body) else { return (u64::MAX, Value::new(Type::Dyn)) };
+        let (target_cost, target) = self.visit(target);
+        let target_cost = target_cost.saturating_add(1);
         let ty = if let Type::Optional(value) = target.ty { *value } else { Type::Dyn };
-        let value = Value { bound: target.found, ..Value::new(ty) };
-        let (cost, made) = self.within([(&one.iter_var, value)], made);
-        let there = cost.saturating_add(asked).saturating_add(LIST_COST + u64::from(wraps));
-        let ty = if wraps { Type::Optional(Box::new(made.ty)) } else { made.ty };
-        (asked.saturating_add(there), Value::new(ty))
+        let value = Value { bound: target.computed, ..Value::new(ty) };
+        let (cost, body) = self.visit_with([(&one.iter_var, value)], body);
+        let present_cost = cost.saturating_add(target_cost).saturating_add(LIST_COST + u64::from(wraps));
+        let ty = if wraps { Type::Optional(Box::new(body.ty)) } else { body.ty };
+        (target_cost.saturating_add(present_cost), Value::new(ty))
     }
 
     fn comprehension(&mut self, one: &ComprehensionExpr) -> (u64, Value<'s>) {
-        let (range_cost, range) = self.of(&one.iter_range);
-        let (init_cost, init) = self.of(&one.accu_init);
-        let (key, item) = self.each(&range);
-        let result_so_far = init.clone().named();
-        let before = self.known.len();
-        self.known.push((one.accu_var.clone(), result_so_far));
+        let (range_cost, range) = self.visit(&one.iter_range);
+        let (init_cost, init) = self.visit(&one.accu_init);
+        let (key, item) = self.iteration_variables(&range);
+        let result_so_far = init.clone().into_binding();
+        let before = self.variables.len();
+        self.variables.push((one.accu_var.clone(), result_so_far));
         match &one.iter_var2 {
-            Some(second) => self.known.extend([(one.iter_var.clone(), key), (second.clone(), item)]),
-            None if matches!(range.ty, Type::List(_)) => self.known.push((one.iter_var.clone(), item)),
-            None => self.known.push((one.iter_var.clone(), key)),
+            Some(second) => self.variables.extend([(one.iter_var.clone(), key), (second.clone(), item)]),
+            None if matches!(range.ty, Type::List(_)) => self.variables.push((one.iter_var.clone(), item)),
+            None => self.variables.push((one.iter_var.clone(), key)),
         }
-        let (condition_cost, _) = self.of(&one.loop_cond);
-        let (step_cost, step) = self.of(&one.loop_step);
-        self.known.truncate(before + 1);
-        self.known[before].1.ty = step.ty.clone();
-        let (result_cost, result) = self.of(&one.result);
-        self.known.truncate(before);
-        let rounds = range.size().most.saturating_mul(condition_cost.saturating_add(step_cost));
-        let cost = [range_cost, init_cost, rounds, result_cost].into_iter().fold(0, u64::saturating_add);
+        let (condition_cost, _) = self.visit(&one.loop_cond);
+        let (step_cost, step) = self.visit(&one.loop_step);
+        self.variables.truncate(before + 1);
+        self.variables[before].1.ty = step.ty.clone();
+        let (result_cost, result) = self.visit(&one.result);
+        self.variables.truncate(before);
+        let loop_cost = range.size().max.saturating_mul(condition_cost.saturating_add(step_cost));
+        let cost = [range_cost, init_cost, loop_cost, result_cost].into_iter().fold(0, u64::saturating_add);
         let value = match &one.accu_init.expr {
             Expr::List(_) | Expr::Map(_) => {
-                Value { inside: step.inside, ..Value::sized(result.ty, range.size()) }
+                Value { entry_sizes: step.entry_sizes, ..Value::sized(result.ty, range.size()) }
             }
-            _ => Value { found: init.known_size(), ..Value::new(result.ty) },
+            _ => Value { computed: init.known_size(), ..Value::new(result.ty) },
         };
         (cost, value)
     }
 
     /// The key or place, and the item or value, that a macro has in each round.
-    fn each(&self, range: &Value<'s>) -> (Value<'s>, Value<'s>) {
+    fn iteration_variables(&self, range: &Value<'s>) -> (Value<'s>, Value<'s>) {
         let (key_type, item_type) = match &range.ty {
             Type::List(item) => (Type::Int, (**item).clone()),
             Type::Map(key, value) => ((**key).clone(), (**value).clone()),
             _ => (Type::Dyn, Type::Dyn),
         };
-        let (key_size, item_size) = range.inside.unzip();
-        let key = Value { declared: self.behind(range, Size::key), bound: key_size, ..Value::new(key_type) };
+        let (key_size, item_size) = range.entry_sizes.unzip();
+        let key =
+            Value { declared: self.child_size(range, Size::key), bound: key_size, ..Value::new(key_type) };
         let item =
-            Value { declared: self.behind(range, Size::item), bound: item_size, ..Value::new(item_type) };
+            Value { declared: self.child_size(range, Size::item), bound: item_size, ..Value::new(item_type) };
         (key, item)
     }
 }
@@ -489,10 +503,10 @@ impl<'s> Scope<'s> {
 fn is_binding(one: &ComprehensionExpr) -> bool {
     let is_empty = matches!(&one.iter_range.expr, Expr::List(list) if list.elements.is_empty());
     is_empty
-        && matches!(&one.loop_cond.expr, Expr::Literal(LiteralValue::Boolean(goes_on)) if !*goes_on.inner())
+        && matches!(&one.loop_cond.expr, Expr::Literal(LiteralValue::Boolean(condition)) if !*condition.inner())
 }
 
-fn of_literal<'s>(literal: &LiteralValue) -> Value<'s> {
+fn literal_value<'s>(literal: &LiteralValue) -> Value<'s> {
     let (ty, size) = match literal {
         LiteralValue::String(text) => (Type::String, Range::exactly(text.inner().chars().count())),
         LiteralValue::Bytes(bytes) => (Type::Bytes, Range::exactly(bytes.inner().len())),

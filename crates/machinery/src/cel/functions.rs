@@ -235,48 +235,48 @@ const ORDERED: [&str; 8] = ["bool", "int", "uint", "double", "string", "bytes", 
 /// What an overload takes.
 #[derive(Clone, Debug)]
 pub(super) enum Pattern {
-    Any(char),
+    Param(char),
     List(Box<Pattern>),
     Map(Box<Pattern>, Box<Pattern>),
     Optional(Box<Pattern>),
-    One(Type<'static>),
+    Exact(Type<'static>),
 }
 
 /// One way to call a function.
 #[derive(Clone, Debug)]
 pub(super) struct Overload {
     /// The receiver, if it has one, then the arguments.
-    pub(super) takes: Vec<Pattern>,
-    pub(super) gives: Pattern,
+    pub(super) params: Vec<Pattern>,
+    pub(super) result: Pattern,
 }
 
 /// The overloads of a function that is called on a receiver, or not.
-pub(super) fn overloads(name: &str, on_receiver: bool) -> &'static [Overload] {
-    static ALL: LazyLock<HashMap<(String, bool), Vec<Overload>>> = LazyLock::new(read);
-    ALL.get(&(name.to_owned(), on_receiver)).map(Vec::as_slice).unwrap_or_default()
+pub(super) fn overloads(name: &str, has_receiver: bool) -> &'static [Overload] {
+    static ALL: LazyLock<HashMap<(String, bool), Vec<Overload>>> = LazyLock::new(parse_table);
+    ALL.get(&(name.to_owned(), has_receiver)).map(Vec::as_slice).unwrap_or_default()
 }
 
-fn read() -> HashMap<(String, bool), Vec<Overload>> {
+fn parse_table() -> HashMap<(String, bool), Vec<Overload>> {
     let mut all: HashMap<(String, bool), Vec<Overload>> = HashMap::new();
     for line in TABLE.lines().filter(|line| !line.is_empty()) {
-        let Some((call, gives)) = line.rsplit_once(' ') else { continue };
+        let Some((call, result)) = line.rsplit_once(' ') else { continue };
         // The arguments are in the last parentheses that close the call.
-        let open = opening(call);
-        let (named, arguments) = (&call[..open], &call[open + 1..call.len() - 1]);
-        let mut takes = Vec::new();
+        let open = opening_paren(call);
+        let (qualified, arguments) = (&call[..open], &call[open + 1..call.len() - 1]);
+        let mut params = Vec::new();
         // What stands before the last dot is a type, or a namespace and then part of the name.
-        let name = match named.rsplit_once('.') {
-            Some((receiver, name)) if is_receiver(receiver, named) => {
-                takes.push(pattern(receiver));
+        let name = match qualified.rsplit_once('.') {
+            Some((receiver, name)) if is_receiver(receiver, qualified) => {
+                params.push(pattern(receiver));
                 name
             }
-            _ => named,
+            _ => qualified,
         };
-        let on_receiver = !takes.is_empty();
-        takes.extend(split(arguments).into_iter().map(pattern));
-        all.entry((name.to_owned(), on_receiver))
+        let has_receiver = !params.is_empty();
+        params.extend(split(arguments).into_iter().map(pattern));
+        all.entry((name.to_owned(), has_receiver))
             .or_default()
-            .push(Overload { takes, gives: pattern(gives) });
+            .push(Overload { params, result: pattern(result) });
     }
     for operator in ["_<_", "_<=_", "_>_", "_>=_"] {
         let numbers = ["int", "uint", "double"];
@@ -284,7 +284,7 @@ fn read() -> HashMap<(String, bool), Vec<Overload>> {
         let pairs = pairs.filter(|(a, b)| a != b).chain(ORDERED.iter().map(|one| (*one, *one)));
         let all = all.entry((operator.to_owned(), false)).or_default();
         all.extend(
-            pairs.map(|(a, b)| Overload { takes: vec![pattern(a), pattern(b)], gives: pattern("bool") }),
+            pairs.map(|(a, b)| Overload { params: vec![pattern(a), pattern(b)], result: pattern("bool") }),
         );
     }
     all
@@ -311,16 +311,16 @@ const NAMESPACED: [&str; 17] = [
     "optional.none",
 ];
 
-fn is_receiver(receiver: &str, named: &str) -> bool {
+fn is_receiver(receiver: &str, qualified: &str) -> bool {
     let namespaces = ["strings", "lists", "sets", "optional", "jsonpatch"];
-    !namespaces.contains(&receiver) && !NAMESPACED.contains(&named)
+    !namespaces.contains(&receiver) && !NAMESPACED.contains(&qualified)
 }
 
 /// Where the parenthesis opens that the last one closes.
-fn opening(call: &str) -> usize {
+fn opening_paren(call: &str) -> usize {
     let mut depth = 0;
-    for (at, sign) in call.char_indices().rev() {
-        match sign {
+    for (at, c) in call.char_indices().rev() {
+        match c {
             ')' => depth += 1,
             '(' if depth == 1 => return at,
             '(' => depth -= 1,
@@ -333,8 +333,8 @@ fn opening(call: &str) -> usize {
 /// Splits at the commas that are in no parentheses.
 fn split(text: &str) -> Vec<&str> {
     let (mut parts, mut depth, mut begin) = (Vec::new(), 0, 0);
-    for (at, sign) in text.char_indices() {
-        match sign {
+    for (at, c) in text.char_indices() {
+        match c {
             '(' => depth += 1,
             ')' => depth -= 1,
             ',' if depth == 0 => {
@@ -352,8 +352,8 @@ fn split(text: &str) -> Vec<&str> {
 
 fn pattern(text: &'static str) -> Pattern {
     let Some((outer, rest)) = text.split_once('(') else {
-        return Pattern::One(match text {
-            "A" | "B" => return Pattern::Any(text.chars().next().unwrap_or('A')),
+        return Pattern::Exact(match text {
+            "A" | "B" => return Pattern::Param(text.chars().next().unwrap_or('A')),
             "dyn" => Type::Dyn,
             "bool" => Type::Bool,
             "int" => Type::Int,
@@ -367,7 +367,7 @@ fn pattern(text: &'static str) -> Pattern {
         });
     };
     let mut inner = split(&rest[..rest.len() - 1]).into_iter().map(|part| Box::new(pattern(part)));
-    let mut next = || inner.next().unwrap_or(Box::new(Pattern::Any('A')));
+    let mut next = || inner.next().unwrap_or(Box::new(Pattern::Param('A')));
     match outer {
         "list" => Pattern::List(next()),
         "optional" => Pattern::Optional(next()),
@@ -392,7 +392,7 @@ mod tests {
         assert_eq!(overloads("ip", true).len(), 1);
         assert_eq!(overloads("_<_", false).len(), 14);
         assert!(overloads("nope", false).is_empty());
-        let Pattern::Map(_, value) = &overloads("getQuery", true)[0].gives else { panic!("a map") };
+        let Pattern::Map(_, value) = &overloads("getQuery", true)[0].result else { panic!("a map") };
         assert!(matches!(**value, Pattern::List(_)));
     }
 }

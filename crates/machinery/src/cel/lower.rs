@@ -5,7 +5,7 @@ use cel::common::ast::{
     MapExpr, SelectExpr, StructExpr, operators,
 };
 
-use super::macros::{bind, call, ident, literal, on, subexpressions};
+use super::macros::{bind, call, ident, literal, method_call, subexpressions};
 
 /// A key and its value, or a place and its item.
 const ENTRY: &str = "@entry";
@@ -21,20 +21,23 @@ pub(super) fn lower(expression: &mut IdedExpr) {
     }
     subexpressions(&mut expression.expr).into_iter().for_each(lower);
     expression.expr = match std::mem::take(&mut expression.expr) {
-        Expr::Struct(literal) => fields(literal),
-        Expr::Select(select) => selected(select),
-        Expr::Call(call) => called(call),
-        Expr::Comprehension(one) => Expr::Comprehension(Box::new(over_one(*one))),
+        Expr::Struct(literal) => lower_struct(literal),
+        Expr::Select(select) => lower_select(select),
+        Expr::Call(call) => lower_call(call),
+        Expr::Comprehension(one) => Expr::Comprehension(Box::new(lower_comprehension(*one))),
         other => other,
     };
 }
 
 /// Struct literals such as `JSONPatch{op: 'add'}` are maps.
-fn fields(literal: StructExpr) -> Expr {
+fn lower_struct(literal: StructExpr) -> Expr {
     let entries = literal.entries.into_iter().map(|entry| match entry.expr {
         EntryExpr::StructField(field) => {
-            let value =
-                MapEntryExpr { key: text(&field.field), value: field.value, optional: field.optional };
+            let value = MapEntryExpr {
+                key: string_literal(&field.field),
+                value: field.value,
+                optional: field.optional,
+            };
             IdedEntryExpr { id: entry.id, expr: EntryExpr::MapEntry(value) }
         }
         EntryExpr::MapEntry(_) => entry,
@@ -42,17 +45,17 @@ fn fields(literal: StructExpr) -> Expr {
     Expr::Map(MapExpr { entries: entries.collect() })
 }
 
-fn text(text: &str) -> IdedExpr {
+fn string_literal(text: &str) -> IdedExpr {
     literal(LiteralValue::String(text.into()))
 }
 
 /// An index goes through values that may be absent, and copies nothing.
-fn selected(select: SelectExpr) -> Expr {
+fn lower_select(select: SelectExpr) -> Expr {
     match select.test {
-        false => call(operators::INDEX, vec![*select.operand, text(&select.field)]).expr,
+        false => call(operators::INDEX, vec![*select.operand, string_literal(&select.field)]).expr,
         true if is_optional(&select.operand) => {
-            let found = call(operators::OPT_INDEX, vec![*select.operand, text(&select.field)]);
-            on(found, "hasValue").expr
+            let found = call(operators::OPT_INDEX, vec![*select.operand, string_literal(&select.field)]);
+            method_call(found, "hasValue").expr
         }
         true => Expr::Select(select),
     }
@@ -66,7 +69,7 @@ fn is_optional(expression: &IdedExpr) -> bool {
     }
 }
 
-fn called(mut called: CallExpr) -> Expr {
+fn lower_call(mut called: CallExpr) -> Expr {
     // Numbers of different types can be equal, where types are not known before.
     let is_any_number = |expression: &IdedExpr| match &expression.expr {
         Expr::Literal(LiteralValue::Double(_)) => true,
@@ -88,7 +91,7 @@ fn called(mut called: CallExpr) -> Expr {
 }
 
 /// A loop over two variables goes over pairs.
-fn over_one(mut one: ComprehensionExpr) -> ComprehensionExpr {
+fn lower_comprehension(mut one: ComprehensionExpr) -> ComprehensionExpr {
     let Some(second) = one.iter_var2.take() else { return one };
     let part = |at: i64| call(operators::INDEX, vec![ident(ENTRY), literal(LiteralValue::Int(at.into()))]);
     let step = bind(&one.iter_var, part(0), bind(&second, part(1), one.loop_step));

@@ -25,8 +25,8 @@ pub(super) fn expand(expression: &mut IdedExpr) -> Result<(), String> {
     {
         let call = std::mem::take(call);
         let target = call.target.map(|target| *target).unwrap_or_default();
-        let written = written_out(&call.func_name, target, call.args)?;
-        *expression = IdedExpr { id: expression.id, ..written };
+        let expanded = expand_macro(&call.func_name, target, call.args)?;
+        *expression = IdedExpr { id: expression.id, ..expanded };
     }
     Ok(())
 }
@@ -43,7 +43,7 @@ fn expand_bindings(expression: &mut IdedExpr) -> Result<(), String> {
     subexpressions(&mut expression.expr).into_iter().try_for_each(expand_bindings)?;
     if let Expr::Call(call) = &mut expression.expr
         && call.func_name == "bind"
-        && matches!(call.target.as_deref(), Some(IdedExpr { expr: Expr::Ident(space), .. }) if space == "cel")
+        && matches!(call.target.as_deref(), Some(IdedExpr { expr: Expr::Ident(namespace), .. }) if namespace == "cel")
         && call.args.len() == 3
     {
         let mut arguments = std::mem::take(&mut call.args).into_iter();
@@ -71,14 +71,14 @@ pub(super) fn subexpressions(expression: &mut Expr) -> Vec<&mut IdedExpr> {
             ]
         }
         Expr::List(list) => list.elements.iter_mut().collect(),
-        Expr::Map(map) => map.entries.iter_mut().flat_map(of_entry).collect(),
-        Expr::Struct(literal) => literal.entries.iter_mut().flat_map(of_entry).collect(),
+        Expr::Map(map) => map.entries.iter_mut().flat_map(entry_subexpressions).collect(),
+        Expr::Struct(literal) => literal.entries.iter_mut().flat_map(entry_subexpressions).collect(),
         Expr::Select(select) => vec![&mut *select.operand],
         Expr::Ident(_) | Expr::Literal(_) | Expr::Unspecified => Vec::new(),
     }
 }
 
-fn of_entry(entry: &mut IdedEntryExpr) -> Vec<&mut IdedExpr> {
+fn entry_subexpressions(entry: &mut IdedEntryExpr) -> Vec<&mut IdedExpr> {
     match &mut entry.expr {
         EntryExpr::MapEntry(entry) => vec![&mut entry.key, &mut entry.value],
         EntryExpr::StructField(field) => vec![&mut field.value],
@@ -94,77 +94,77 @@ fn is_macro(name: &str, arguments: usize) -> bool {
     }
 }
 
-fn written_out(name: &str, target: IdedExpr, arguments: Vec<IdedExpr>) -> Result<IdedExpr, String> {
+fn expand_macro(name: &str, target: IdedExpr, arguments: Vec<IdedExpr>) -> Result<IdedExpr, String> {
     let mut arguments = arguments.into_iter();
     let mut next = || arguments.next().unwrap_or_default();
-    let variable = named(next())?;
+    let variable = ident_name(next())?;
     match name {
         "sortBy" => {
-            let keys = each(ident(UNSORTED), variable, next());
+            let keys = map_list(ident(UNSORTED), variable, next());
             let sorted = call("@sortByAssociatedKeys", vec![ident(UNSORTED), keys]);
             return Ok(bind(UNSORTED, target, sorted));
         }
         // A value that may be absent is a list of one or none: it is looked at once.
         "optMap" | "optFlatMap" => {
-            let made = each(call("@items", vec![target]), variable, next());
+            let body = map_list(call("@items", vec![target]), variable, next());
             let of = if name == "optMap" { "@optional" } else { "@flatOptional" };
-            return Ok(call(of, vec![made]));
+            return Ok(call(of, vec![body]));
         }
         _ => {}
     }
-    let second = named(next())?;
+    let second = ident_name(next())?;
     let (first, last) = (next(), arguments.next());
     // Of three expressions the first says which are taken.
-    let (condition, made) = match last {
-        Some(made) => (Some(first), made),
+    let (condition, body) = match last {
+        Some(body) => (Some(first), body),
         None => (None, first),
     };
     let always = || literal(LiteralValue::Boolean(true.into()));
-    let taken = |step: IdedExpr| match condition {
-        Some(condition) => either(condition, step, ident(RESULT)),
+    let filtered = |step: IdedExpr| match condition {
+        Some(condition) => conditional(condition, step, ident(RESULT)),
         None => step,
     };
     let is_open = |so_far: IdedExpr| call(operators::NOT_STRICTLY_FALSE, vec![so_far]);
-    let (init, goes_on, step, result) = match name {
+    let (init, loop_condition, step, result) = match name {
         "all" => {
-            let step = call(operators::LOGICAL_AND, vec![ident(RESULT), made]);
+            let step = call(operators::LOGICAL_AND, vec![ident(RESULT), body]);
             (always(), is_open(ident(RESULT)), step, ident(RESULT))
         }
         "exists" => {
-            let step = call(operators::LOGICAL_OR, vec![ident(RESULT), made]);
+            let step = call(operators::LOGICAL_OR, vec![ident(RESULT), body]);
             let is_false = call(operators::LOGICAL_NOT, vec![ident(RESULT)]);
             (literal(LiteralValue::Boolean(false.into())), is_open(is_false), step, ident(RESULT))
         }
         "transformList" => {
-            let step = call(operators::ADD, vec![ident(RESULT), list(vec![made])]);
-            (list(Vec::new()), always(), taken(step), ident(RESULT))
+            let step = call(operators::ADD, vec![ident(RESULT), list(vec![body])]);
+            (list(Vec::new()), always(), filtered(step), ident(RESULT))
         }
         "transformMap" | "transformMapEntry" => {
-            let mut with = vec![ident(RESULT)];
-            with.extend((name == "transformMap").then(|| ident(&variable)));
-            with.push(made);
-            (of(Expr::Map(MapExpr::default())), always(), taken(call("@mapInsert", with)), ident(RESULT))
+            let mut args = vec![ident(RESULT)];
+            args.extend((name == "transformMap").then(|| ident(&variable)));
+            args.push(body);
+            (node(Expr::Map(MapExpr::default())), always(), filtered(call("@mapInsert", args)), ident(RESULT))
         }
         _ => {
             let one = || literal(LiteralValue::Int(1.into()));
-            let step = either(made, call(operators::ADD, vec![ident(RESULT), one()]), ident(RESULT));
+            let step = conditional(body, call(operators::ADD, vec![ident(RESULT), one()]), ident(RESULT));
             let is_one = call(operators::EQUALS, vec![ident(RESULT), one()]);
             (literal(LiteralValue::Int(0.into())), always(), step, is_one)
         }
     };
-    Ok(of(Expr::Comprehension(Box::new(ComprehensionExpr {
+    Ok(node(Expr::Comprehension(Box::new(ComprehensionExpr {
         iter_range: target,
         iter_var: variable,
         iter_var2: Some(second),
         accu_var: RESULT.to_owned(),
         accu_init: init,
-        loop_cond: goes_on,
+        loop_cond: loop_condition,
         loop_step: step,
         result,
     }))))
 }
 
-fn named(expression: IdedExpr) -> Result<String, String> {
+fn ident_name(expression: IdedExpr) -> Result<String, String> {
     match expression.expr {
         Expr::Ident(name) => Ok(name),
         _ => Err("argument is not an identifier".to_owned()),
@@ -172,8 +172,8 @@ fn named(expression: IdedExpr) -> Result<String, String> {
 }
 
 /// `value` under a name, for `within` to use: a loop that does not go round.
-pub(super) fn bind(name: &str, value: IdedExpr, within: IdedExpr) -> IdedExpr {
-    of(Expr::Comprehension(Box::new(ComprehensionExpr {
+pub(super) fn bind(name: &str, value: IdedExpr, body: IdedExpr) -> IdedExpr {
+    node(Expr::Comprehension(Box::new(ComprehensionExpr {
         iter_range: list(Vec::new()),
         iter_var: UNUSED.to_owned(),
         iter_var2: None,
@@ -181,52 +181,56 @@ pub(super) fn bind(name: &str, value: IdedExpr, within: IdedExpr) -> IdedExpr {
         accu_init: value,
         loop_cond: literal(LiteralValue::Boolean(false.into())),
         loop_step: ident(name),
-        result: within,
+        result: body,
     })))
 }
 
 /// What `made` comes to for each item of a list.
-fn each(items: IdedExpr, variable: String, made: IdedExpr) -> IdedExpr {
-    of(Expr::Comprehension(Box::new(ComprehensionExpr {
+fn map_list(items: IdedExpr, variable: String, body: IdedExpr) -> IdedExpr {
+    node(Expr::Comprehension(Box::new(ComprehensionExpr {
         iter_range: items,
         iter_var: variable,
         iter_var2: None,
         accu_var: RESULT.to_owned(),
         accu_init: list(Vec::new()),
         loop_cond: literal(LiteralValue::Boolean(true.into())),
-        loop_step: call(operators::ADD, vec![ident(RESULT), list(vec![made])]),
+        loop_step: call(operators::ADD, vec![ident(RESULT), list(vec![body])]),
         result: ident(RESULT),
     })))
 }
 
-fn of(expr: Expr) -> IdedExpr {
+fn node(expr: Expr) -> IdedExpr {
     IdedExpr { id: 0, expr }
 }
 
 /// A variable.
 pub(super) fn ident(name: &str) -> IdedExpr {
-    of(Expr::Ident(name.to_owned()))
+    node(Expr::Ident(name.to_owned()))
 }
 
 /// A literal.
 pub(super) fn literal(value: LiteralValue) -> IdedExpr {
-    of(Expr::Literal(value))
+    node(Expr::Literal(value))
 }
 
 fn list(elements: Vec<IdedExpr>) -> IdedExpr {
-    of(Expr::List(ListExpr::new(elements)))
+    node(Expr::List(ListExpr::new(elements)))
 }
 
 /// A call of a function.
 pub(super) fn call(name: &str, args: Vec<IdedExpr>) -> IdedExpr {
-    of(Expr::Call(CallExpr { func_name: name.to_owned(), target: None, args }))
+    node(Expr::Call(CallExpr { func_name: name.to_owned(), target: None, args }))
 }
 
 /// A call on a value.
-pub(super) fn on(target: IdedExpr, name: &str) -> IdedExpr {
-    of(Expr::Call(CallExpr { func_name: name.to_owned(), target: Some(Box::new(target)), args: Vec::new() }))
+pub(super) fn method_call(target: IdedExpr, name: &str) -> IdedExpr {
+    node(Expr::Call(CallExpr {
+        func_name: name.to_owned(),
+        target: Some(Box::new(target)),
+        args: Vec::new(),
+    }))
 }
 
-fn either(condition: IdedExpr, yes: IdedExpr, no: IdedExpr) -> IdedExpr {
+fn conditional(condition: IdedExpr, yes: IdedExpr, no: IdedExpr) -> IdedExpr {
     call(operators::CONDITIONAL, vec![condition, yes, no])
 }

@@ -35,7 +35,7 @@ use position::SourcePosition;
 
 pub use cel::Value as CelValue;
 
-pub use authorizer::{Authority, Decision, Question, authorizer};
+pub use authorizer::{CheckAttributes, CheckAuthorizer, Decision, authorizer};
 pub use estimate::Size;
 pub use request::{namespace_type, request_type};
 pub use types::Type;
@@ -63,7 +63,7 @@ impl Budget {
         self.0.is_none()
     }
 
-    fn take(&mut self, cost: u64) -> Result<(), String> {
+    fn charge(&mut self, cost: u64) -> Result<(), String> {
         if cost > COST_MAX {
             return Err("operation cancelled: actual cost limit exceeded".to_owned());
         }
@@ -77,8 +77,8 @@ impl Budget {
 
 /// How many values of a schema one request can hold.
 #[must_use]
-pub fn most_in_request(schema: &Schema) -> u64 {
-    estimate::most_in_request(schema)
+pub fn max_cardinality(schema: &Schema) -> u64 {
+    estimate::max_cardinality(schema)
 }
 
 /// An expression that compiles, and the type of what it comes to.
@@ -87,7 +87,7 @@ pub struct Program {
     /// As it was written, but for macros: what it costs is found in this.
     expression: IdedExpr,
     /// In the form that can be evaluated.
-    code: IdedExpr,
+    lowered: IdedExpr,
     /// What its result is, as far as is known.
     pub result: OutputType,
 }
@@ -137,29 +137,31 @@ impl From<&Type<'_>> for OutputType {
 /// # Errors
 /// As of [`Program::compile`].
 pub fn type_of<'s>(source: &str, variables: &[(&str, Type<'s>)]) -> Result<Type<'s>, String> {
-    checked(source, variables, macros::expand).map(|(_, ty)| ty)
+    parse_and_check(source, variables, macros::expand).map(|(_, ty)| ty)
 }
 
 /// Reads an expression, writes out its macros and finds its type.
-fn checked<'s>(
+fn parse_and_check<'s>(
     source: &str,
     variables: &[(&str, Type<'s>)],
     expand: fn(&mut IdedExpr) -> Result<(), String>,
 ) -> Result<(IdedExpr, Type<'s>), String> {
-    let failed = |place: Option<SourcePosition>, why: &str| {
-        format!("compilation failed: {}", position::format_error(source, place, why))
+    let failed = |location: Option<SourcePosition>, message: &str| {
+        format!("compilation failed: {}", position::format_error(source, location, message))
     };
-    let mended = tokens::without_double_negations(source);
-    let mended = mended.map_err(|(at, why)| failed(at.and_then(|at| position::at(source, at)), &why))?;
-    let parsed = catch_unwind(|| Parser::new().enable_optional_syntax(true).parse(&mended));
+    let preprocessed = tokens::without_double_negations(source);
+    let preprocessed = preprocessed
+        .map_err(|(at, message)| failed(at.and_then(|at| position::from_offset(source, at)), &message))?;
+    let parsed = catch_unwind(|| Parser::new().enable_optional_syntax(true).parse(&preprocessed));
     let parsed = parsed.map_err(|_| "compilation failed: the expression cannot be read".to_owned())?;
-    let parsed = parsed.map_err(|errors| position::of_errors(source, &errors));
-    let mut expression = parsed.map_err(|why| format!("compilation failed: {why}"))?;
+    let parsed = parsed.map_err(|errors| position::format_parse_errors(source, &errors));
+    let mut expression = parsed.map_err(|message| format!("compilation failed: {message}"))?;
     let found = match expand(&mut expression) {
         Ok(()) => check::check(&expression, variables),
-        Err(why) => Err(why.into()),
+        Err(message) => Err(message.into()),
     };
-    let ty = found.map_err(|fault| failed(position::of_part(&mended, fault.id), &fault.why))?;
+    let ty =
+        found.map_err(|error| failed(position::from_node_id(&preprocessed, error.id), &error.message))?;
     Ok((expression, ty))
 }
 
@@ -169,22 +171,22 @@ impl Program {
     /// # Errors
     /// What is wrong with it, as kube-apiserver words it.
     pub fn compile(source: &str, variables: &[(&str, Type<'_>)]) -> Result<Self, String> {
-        checked(source, variables, macros::expand).map(|(expression, ty)| Self::of(expression, &ty))
+        parse_and_check(source, variables, macros::expand).map(|(expression, ty)| Self::new(expression, &ty))
     }
 
     /// Compiles `source`, which may name values by `cel.bind(name, value, expression)`.
     ///
     /// # Errors
     /// As of [`Program::compile`].
-    pub fn compile_binding(source: &str, variables: &[(&str, Type<'_>)]) -> Result<Self, String> {
-        let checked = checked(source, variables, macros::expand_with_bindings);
-        checked.map(|(expression, ty)| Self::of(expression, &ty))
+    pub fn compile_with_bind(source: &str, variables: &[(&str, Type<'_>)]) -> Result<Self, String> {
+        let checked = parse_and_check(source, variables, macros::expand_with_bindings);
+        checked.map(|(expression, ty)| Self::new(expression, &ty))
     }
 
-    fn of(expression: IdedExpr, ty: &Type<'_>) -> Self {
-        let mut code = expression.clone();
-        lower::lower(&mut code);
-        Self { expression, code, result: OutputType::from(ty) }
+    fn new(expression: IdedExpr, ty: &Type<'_>) -> Self {
+        let mut lowered = expression.clone();
+        lower::lower(&mut lowered);
+        Self { expression, lowered, result: OutputType::from(ty) }
     }
 
     /// Whether the expression names a variable.
@@ -196,7 +198,7 @@ impl Program {
     /// The most steps that it can take where these variables are as large as they may be.
     #[must_use]
     pub fn estimate(&self, variables: &[(&str, Size<'_>)]) -> u64 {
-        estimate::worst(&self.expression, variables)
+        estimate::worst_case(&self.expression, variables)
     }
 
     /// Evaluates it. `sizes` are the same variables as JSON, from which the worst case is found.
@@ -209,17 +211,17 @@ impl Program {
         sizes: &[(&str, &Value)],
         budget: &mut Budget,
     ) -> Result<CelValue, String> {
-        budget.take(cost::worst(&self.expression, sizes))?;
+        budget.charge(cost::worst_case(&self.expression, sizes))?;
         FUNCTIONS.with(|functions| {
             let mut scope = functions.new_inner_scope();
             for (name, value) in variables {
                 scope.add_variable_from_value(*name, value.clone());
             }
             // The evaluator panics on a few expressions that it does not know.
-            let outcome = catch_unwind(AssertUnwindSafe(|| CelValue::resolve(&self.code, &scope)));
+            let outcome = catch_unwind(AssertUnwindSafe(|| CelValue::resolve(&self.lowered, &scope)));
             outcome
                 .map_err(|_| "the expression cannot be evaluated".to_owned())?
-                .map_err(|error| worded(&error))
+                .map_err(|error| error_message(&error))
         })
     }
 }
@@ -234,7 +236,7 @@ thread_local! {
     };
 }
 
-fn worded(error: &ExecutionError) -> String {
+fn error_message(error: &ExecutionError) -> String {
     match error {
         ExecutionError::NoSuchKey(key) => format!("no such key: {key}"),
         ExecutionError::NoSuchOverload => "no such overload".to_owned(),
@@ -342,11 +344,11 @@ mod tests {
     fn values_are_named_where_that_is_offered() {
         let source = "cel.bind(n, self.names, n.size() == 2 && cel.bind(m, n[0], m == 'x'))";
         let object = json!({"names": ["x", "y"]});
-        let program = Program::compile_binding(source, &[("self", Type::Dyn)]).unwrap();
+        let program = Program::compile_with_bind(source, &[("self", Type::Dyn)]).unwrap();
         let value =
             program.evaluate(&[("self", dynamic(&object))], &[("self", &object)], &mut Budget::default());
         assert_eq!((value, &program.result), (Ok(CelValue::Bool(true)), &OutputType::Bool));
-        assert!(Program::compile_binding("cel.bind(1, 2, 3)", &[]).is_err());
+        assert!(Program::compile_with_bind("cel.bind(1, 2, 3)", &[]).is_err());
         assert!(Program::compile(source, &[("self", Type::Dyn)]).unwrap_err().contains("'cel'"));
     }
 

@@ -14,50 +14,50 @@ const TOO_LARGE: &str = "99999999999999999999";
 pub(super) type SourcePosition = (usize, usize);
 
 /// A message with the place that it is about, if that is known.
-pub(super) fn format_error(source: &str, place: Option<SourcePosition>, why: &str) -> String {
-    let Some((line, column)) = place else { return format!("ERROR: <input>: {why}") };
+pub(super) fn format_error(source: &str, position: Option<SourcePosition>, message: &str) -> String {
+    let Some((line, column)) = position else { return format!("ERROR: <input>: {message}") };
     let text = source.split('\n').nth(line.saturating_sub(1)).unwrap_or_default().replace('\t', " ");
     let is_wide = |letter: char| letter.len_utf8() > 1;
     let mut letters = text.chars();
     let before = letters.by_ref().take(column.saturating_sub(1));
     let dots: String = before.map(|letter| if is_wide(letter) { '\u{ff0e}' } else { '.' }).collect();
     let mark = if letters.next().is_some_and(is_wide) { '\u{ff3e}' } else { '^' };
-    format!("ERROR: <input>:{line}:{column}: {why}\n | {text}\n | {dots}{mark}")
+    format!("ERROR: <input>:{line}:{column}: {message}\n | {text}\n | {dots}{mark}")
 }
 
 /// What the parser has against an expression. What it says besides errors of syntax follows from them.
-pub(super) fn of_errors(source: &str, errors: &ParseErrors) -> String {
+pub(super) fn format_parse_errors(source: &str, errors: &ParseErrors) -> String {
     let is_syntax = errors.errors.iter().any(|error| error.msg.starts_with(SYNTAX));
-    let told = errors.errors.iter().filter(|error| !is_syntax || error.msg.starts_with(SYNTAX));
-    let told = told.map(|error| {
-        let place = (usize::try_from(error.pos.0), usize::try_from(error.pos.1));
-        let place = if let (Ok(line @ 1..), Ok(column)) = place { Some((line, column)) } else { None };
-        format_error(source, place, &error.msg)
+    let reported = errors.errors.iter().filter(|error| !is_syntax || error.msg.starts_with(SYNTAX));
+    let reported = reported.map(|error| {
+        let position = (usize::try_from(error.pos.0), usize::try_from(error.pos.1));
+        let position = if let (Ok(line @ 1..), Ok(column)) = position { Some((line, column)) } else { None };
+        format_error(source, position, &error.msg)
     });
-    told.collect::<Vec<_>>().join("\n")
+    reported.collect::<Vec<_>>().join("\n")
 }
 
 /// The place of what lies so many bytes from the beginning.
-pub(super) fn at(source: &str, offset: usize) -> Option<SourcePosition> {
+pub(super) fn from_offset(source: &str, offset: usize) -> Option<SourcePosition> {
     let before = source.get(..offset)?;
-    let begun = before.rsplit('\n').next().unwrap_or_default();
-    Some((before.matches('\n').count() + 1, begun.chars().count() + 1))
+    let last_line = before.rsplit('\n').next().unwrap_or_default();
+    Some((before.matches('\n').count() + 1, last_line.chars().count() + 1))
 }
 
 /// The place of a part of an expression that can be read, by the number that the parser gave the part.
 ///
 /// The parser says where things are only when it has an error to tell. So it gets one after the expression, in a
 /// list, which takes the first number and the first column.
-pub(super) fn of_part(source: &str, id: u64) -> Option<SourcePosition> {
+pub(super) fn from_node_id(source: &str, id: u64) -> Option<SourcePosition> {
     if id == 0 {
         return None;
     }
-    let wrong = format!("[{source}\n, {TOO_LARGE}]");
-    let parsed = catch_unwind(|| Parser::new().enable_optional_syntax(true).parse(&wrong));
+    let invalid = format!("[{source}\n, {TOO_LARGE}]");
+    let parsed = catch_unwind(|| Parser::new().enable_optional_syntax(true).parse(&invalid));
     let errors = parsed.ok()?.err()?;
-    let known = errors.errors.iter().find_map(|error| error.source_info.as_ref())?;
-    let (start, _) = known.offset_for(id + 1)?;
-    at(source, usize::try_from(start).ok()?.checked_sub(1)?)
+    let source_info = errors.errors.iter().find_map(|error| error.source_info.as_ref())?;
+    let (start, _) = source_info.offset_for(id + 1)?;
+    from_offset(source, usize::try_from(start).ok()?.checked_sub(1)?)
 }
 
 #[cfg(test)]
@@ -79,9 +79,9 @@ mod tests {
             ("self # 1", "1:6: Syntax error: token recognition error", "\n | self # 1\n | .....^"),
         ];
         for (source, began, marked) in rows {
-            let why = Program::compile(source, &[("self", Type::Dyn)]).unwrap_err();
-            assert!(why.starts_with(&format!("compilation failed: ERROR: <input>:{began}")), "{why}");
-            assert!(why.ends_with(marked), "{why}");
+            let message = Program::compile(source, &[("self", Type::Dyn)]).unwrap_err();
+            assert!(message.starts_with(&format!("compilation failed: ERROR: <input>:{began}")), "{message}");
+            assert!(message.ends_with(marked), "{message}");
         }
     }
 }

@@ -5,12 +5,12 @@ use super::types::Type;
 /// The type of the variable `request`: a review's request without its objects and its uid.
 #[must_use]
 pub fn request_type() -> Type<'static> {
-    let kind = || texts(&["group", "version", "kind"]);
-    let resource = || texts(&["group", "version", "resource"]);
-    let mut user = fields_of_text(&["username", "uid"]);
+    let kind = || string_record(&["group", "version", "kind"]);
+    let resource = || string_record(&["group", "version", "resource"]);
+    let mut user = string_fields(&["username", "uid"]);
     user.push(("groups".to_owned(), list(Type::String)));
     user.push(("extra".to_owned(), map(list(Type::String))));
-    let mut fields = fields_of_text(&["subResource", "requestSubResource", "name", "namespace", "operation"]);
+    let mut fields = string_fields(&["subResource", "requestSubResource", "name", "namespace", "operation"]);
     let others = [
         ("kind", kind()),
         ("requestKind", kind()),
@@ -31,7 +31,7 @@ pub fn namespace_type() -> Type<'static> {
         fields.into_iter().map(|(name, ty)| (name.to_owned(), ty)).collect::<Vec<_>>()
     };
     // The uid is spelled so.
-    let mut metadata = fields_of_text(&["name", "generateName", "namespace", "UID", "resourceVersion"]);
+    let mut metadata = string_fields(&["name", "generateName", "namespace", "UID", "resourceVersion"]);
     metadata.extend(named(vec![
         ("labels", map(Type::String)),
         ("annotations", map(Type::String)),
@@ -41,7 +41,7 @@ pub fn namespace_type() -> Type<'static> {
         ("generation", Type::Int),
         ("finalizers", list(Type::String)),
     ]));
-    let mut condition = fields_of_text(&["status", "type", "message", "reason"]);
+    let mut condition = string_fields(&["status", "type", "message", "reason"]);
     condition.extend(named(vec![("lastTransitionTime", Type::Timestamp)]));
     Type::Record(named(vec![
         ("metadata", Type::Record(metadata)),
@@ -53,12 +53,12 @@ pub fn namespace_type() -> Type<'static> {
     ]))
 }
 
-fn fields_of_text(names: &[&str]) -> Vec<(String, Type<'static>)> {
+fn string_fields(names: &[&str]) -> Vec<(String, Type<'static>)> {
     names.iter().map(|name| ((*name).to_owned(), Type::String)).collect()
 }
 
-fn texts(names: &[&str]) -> Type<'static> {
-    Type::Record(fields_of_text(names))
+fn string_record(names: &[&str]) -> Type<'static> {
+    Type::Record(string_fields(names))
 }
 
 fn list(item: Type<'static>) -> Type<'static> {

@@ -66,7 +66,7 @@ pub(super) fn register(context: &mut Context<'_>) {
     context.add_function("@entries", entries);
     context.add_function("@mapInsert", insert);
     context.add_function("@sortByAssociatedKeys", sort_by_keys);
-    moments(context);
+    register_time_accessors(context);
 }
 
 fn type_value(name: &str) -> Value {
@@ -131,12 +131,12 @@ fn string(context: &FunctionContext, This(value): This<Value>) -> ResolveResult 
         Value::Bool(flag) => flag.to_string(),
         Value::Int(number) => number.to_string(),
         Value::UInt(number) => number.to_string(),
-        Value::Float(number) => shown(*number),
+        Value::Float(number) => format_double(*number),
         Value::Duration(span) => {
             let seconds = span.num_seconds() as f64 + f64::from(span.subsec_nanos()) / 1e9;
             format!("{seconds}s")
         }
-        Value::Timestamp(moment) => zulu(&moment.to_rfc3339()),
+        Value::Timestamp(moment) => trim_rfc3339(&moment.to_rfc3339()),
         _ => {
             // Addresses and the like have a function of their own, under the name that expressions use.
             let mut scope = context.ptx.new_inner_scope();
@@ -148,7 +148,7 @@ fn string(context: &FunctionContext, This(value): This<Value>) -> ResolveResult 
 }
 
 /// A number as Go writes it: with an exponent where it is large or small.
-fn shown(number: f64) -> String {
+fn format_double(number: f64) -> String {
     if !number.is_finite() {
         let name = match number {
             f64::INFINITY => "+Inf",
@@ -168,7 +168,7 @@ fn shown(number: f64) -> String {
 }
 
 /// A time with no more digits than it needs, and `Z` for the zone that everybody knows.
-fn zulu(time: &str) -> String {
+fn trim_rfc3339(time: &str) -> String {
     let (moment, zone) = time.split_at(time.len().saturating_sub("+00:00".len()));
     let moment =
         if moment.contains('.') { moment.trim_end_matches('0').trim_end_matches('.') } else { moment };
@@ -208,8 +208,8 @@ fn entries(This(value): This<Value>) -> ResolveResult {
 }
 
 /// A map with one more entry, or with those of another map.
-fn insert(Arguments(with): Arguments) -> ResolveResult {
-    let (map, more) = match &with[..] {
+fn insert(Arguments(args): Arguments) -> ResolveResult {
+    let (map, more) = match &args[..] {
         [Value::Map(map), key, value] => {
             let key: Result<Key, Value> = key.clone().try_into();
             (map, vec![(key.map_err(ExecutionError::UnsupportedKeyType)?, value.clone())])
@@ -219,18 +219,18 @@ fn insert(Arguments(with): Arguments) -> ResolveResult {
         }
         _ => return Err(ExecutionError::NoSuchOverload),
     };
-    let mut made: HashMap<Key, Value> = (*map.map).clone();
+    let mut merged: HashMap<Key, Value> = (*map.map).clone();
     for (key, value) in more {
         let shown = key.to_string();
-        if made.insert(key, value).is_some() {
+        if merged.insert(key, value).is_some() {
             return Err(ExecutionError::function_error("insert", format!("key {shown} already exists")));
         }
     }
-    Ok(made.into())
+    Ok(merged.into())
 }
 
-fn sort_by_keys(Arguments(with): Arguments) -> ResolveResult {
-    let [Value::List(items), Value::List(keys)] = &with[..] else {
+fn sort_by_keys(Arguments(args): Arguments) -> ResolveResult {
+    let [Value::List(items), Value::List(keys)] = &args[..] else {
         return Err(ExecutionError::NoSuchOverload);
     };
     let mut all: Vec<(&Value, &Value)> = keys.iter().zip(items.iter()).collect();
@@ -251,7 +251,7 @@ fn sort_by_keys(Arguments(with): Arguments) -> ResolveResult {
 type TimeAccessor = fn(&Zoned) -> i64;
 
 /// Adds the functions that read a moment, in the zone that is asked for, or a span of time.
-fn moments(context: &mut Context<'_>) {
+fn register_time_accessors(context: &mut Context<'_>) {
     let parts: [(&'static str, TimeAccessor); 10] = [
         ("getFullYear", |at| at.year().into()),
         ("getMonth", |at| i64::from(at.month()) - 1),
@@ -265,8 +265,8 @@ fn moments(context: &mut Context<'_>) {
         ("getMilliseconds", |at| at.millisecond().into()),
     ];
     for (name, read) in parts {
-        context.add_function(name, move |This(value): This<Value>, Arguments(with): Arguments| {
-            let number = match (&value, &with[..]) {
+        context.add_function(name, move |This(value): This<Value>, Arguments(args): Arguments| {
+            let number = match (&value, &args[..]) {
                 (Value::Duration(span), []) => match name {
                     "getHours" => span.num_hours(),
                     "getMinutes" => span.num_minutes(),
@@ -274,8 +274,8 @@ fn moments(context: &mut Context<'_>) {
                     "getMilliseconds" => span.num_milliseconds(),
                     _ => return Err(ExecutionError::NoSuchOverload),
                 },
-                (Value::Timestamp(moment), with) => {
-                    let zone = match with {
+                (Value::Timestamp(moment), args) => {
+                    let zone = match args {
                         [] => offset(moment.offset().local_minus_utc()),
                         [Value::String(name)] => zone(name),
                         _ => None,

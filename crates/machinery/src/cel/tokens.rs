@@ -68,8 +68,8 @@ pub(super) fn without_double_negations(source: &str) -> Result<String, (Option<u
             is_after_value = !is_link && !OPENINGS.contains(&text);
         }
     }
-    if let Some(strange) = source[out.len()..].chars().next() {
-        return Err((Some(out.len()), format!("Syntax error: token recognition error at: '{strange}'")));
+    if let Some(unexpected) = source[out.len()..].chars().next() {
+        return Err((Some(out.len()), format!("Syntax error: token recognition error at: '{unexpected}'")));
     }
     if links > LINKS_MAX {
         return Err((None, format!("expression recursion limit exceeded: {LINKS_MAX}")));

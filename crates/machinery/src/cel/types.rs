@@ -47,8 +47,8 @@ pub enum Type<'s> {
 impl<'s> Type<'s> {
     /// The type of the values that a schema describes.
     #[must_use]
-    pub fn of(schema: &'s Schema) -> Self {
-        let boxed = |schema: &'s Schema| Box::new(Self::of(schema));
+    pub fn from_schema(schema: &'s Schema) -> Self {
+        let boxed = |schema: &'s Schema| Box::new(Self::from_schema(schema));
         match schema.ty {
             Json::Object if schema.is_map() => {
                 let value = schema.additional.as_ref().map(|node| boxed(node.schema())).unwrap_or_default();
@@ -80,7 +80,7 @@ impl<'s> Type<'s> {
                     let known = ["name", "generateName"].map(|name| (name.to_owned(), Self::String));
                     return Some(Self::Record(known.to_vec()));
                 }
-                schema.field(&name).map(|field| Self::of(field.schema()))
+                schema.field(&name).map(|field| Self::from_schema(field.schema()))
             }
             Self::Record(fields) => fields.iter().find(|(known, _)| known == name).map(|(_, ty)| ty.clone()),
             _ => None,
@@ -88,13 +88,13 @@ impl<'s> Type<'s> {
     }
 
     /// Whether a value of one of the types may be a value of the other.
-    pub(super) fn fits(&self, other: &Self) -> bool {
+    pub(super) fn is_compatible(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Dyn | Self::Free, _) | (_, Self::Dyn | Self::Free) | (Self::Null, Self::Null) => true,
             // Objects, lists and maps may be null.
             (Self::Null, other) | (other, Self::Null) => !other.is_scalar(),
-            (Self::List(a), Self::List(b)) | (Self::Optional(a), Self::Optional(b)) => a.fits(b),
-            (Self::Map(a, b), Self::Map(c, d)) => a.fits(c) && b.fits(d),
+            (Self::List(a), Self::List(b)) | (Self::Optional(a), Self::Optional(b)) => a.is_compatible(b),
+            (Self::Map(a, b), Self::Map(c, d)) => a.is_compatible(c) && b.is_compatible(d),
             (Self::Object(a), Self::Object(b)) => std::ptr::eq(*a, *b),
             (Self::Record(a), Self::Record(b)) => a.len() == b.len(),
             (Self::Named(a), Self::Named(b)) => a == b,
@@ -103,13 +103,13 @@ impl<'s> Type<'s> {
     }
 
     /// The type of what has one of two types that fit each other.
-    pub(super) fn or(self, other: Self) -> Self {
+    pub(super) fn unify(self, other: Self) -> Self {
         match (self, other) {
             (Self::Free | Self::Null, one) | (one, Self::Free | Self::Null) => one,
             (Self::Dyn, _) | (_, Self::Dyn) => Self::Dyn,
-            (Self::List(a), Self::List(b)) => Self::List(Box::new(a.or(*b))),
-            (Self::Optional(a), Self::Optional(b)) => Self::Optional(Box::new(a.or(*b))),
-            (Self::Map(a, b), Self::Map(c, d)) => Self::Map(Box::new(a.or(*c)), Box::new(b.or(*d))),
+            (Self::List(a), Self::List(b)) => Self::List(Box::new(a.unify(*b))),
+            (Self::Optional(a), Self::Optional(b)) => Self::Optional(Box::new(a.unify(*b))),
+            (Self::Map(a, b), Self::Map(c, d)) => Self::Map(Box::new(a.unify(*c)), Box::new(b.unify(*d))),
             (one, _) => one,
         }
     }

@@ -41,7 +41,7 @@ pub fn typed(value: &Value, schema: &Schema) -> CelValue {
             let known = fields.iter().filter_map(|(name, value)| {
                 let field = schema.field(name)?;
                 if schema.embedded && name == "metadata" {
-                    return Some((name.clone(), identity(value)));
+                    return Some((name.clone(), visible_metadata(value)));
                 }
                 Some((escape(name), typed(value, field.schema())))
             });
@@ -61,32 +61,32 @@ pub fn typed(value: &Value, schema: &Schema) -> CelValue {
             let whole = number.as_i64().or_else(|| number.as_f64().map(|number| number as i64));
             CelValue::Int(whole.unwrap_or_default())
         }
-        (Json::String, Value::String(text)) => match Type::of(schema) {
+        (Json::String, Value::String(text)) => match Type::from_schema(schema) {
             Type::String => text.as_str().into(),
-            ty => converted(text, &ty),
+            ty => parse_formatted(text, &ty),
         },
         _ => dynamic(value),
     }
 }
 
 /// What rules see of the metadata.
-fn identity(metadata: &Value) -> CelValue {
+fn visible_metadata(metadata: &Value) -> CelValue {
     let known = ["name", "generateName"].into_iter();
     let known = known.filter_map(|name| Some((name.to_owned(), dynamic(metadata.get(name)?))));
     known.collect::<HashMap<String, CelValue>>().into()
 }
 
 /// A text that stands for something else, as the function of that name makes it; what does not stays text.
-fn converted(text: &str, ty: &Type<'_>) -> CelValue {
-    let made = match ty {
+fn parse_formatted(text: &str, ty: &Type<'_>) -> CelValue {
+    let parsed = match ty {
         Type::Timestamp if text.len() == "2024-01-01".len() => {
-            return converted(&format!("{text}T00:00:00Z"), ty);
+            return parse_formatted(&format!("{text}T00:00:00Z"), ty);
         }
         Type::Timestamp => cel::functions::timestamp(Arc::new(text.to_owned())).ok(),
         Type::Duration => cel::functions::duration(Arc::new(text.to_owned())).ok(),
         _ => STANDARD.decode(text).ok().map(|bytes| CelValue::Bytes(Arc::new(bytes))),
     };
-    made.unwrap_or_else(|| text.into())
+    parsed.unwrap_or_else(|| text.into())
 }
 
 /// A value that may be absent.

@@ -24,7 +24,7 @@ const CURRENT: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 /// What an autoscaler without any metric keeps the processor at, in percent.
-const UTILIZATION: i64 = 80;
+const DEFAULT_CPU_PERCENT: i64 = 80;
 /// Definitions that what is read from annotations must fit.
 const METRIC_SPEC: &str = "io.k8s.api.autoscaling.v2.MetricSpec";
 const METRIC_STATUS: &str = "io.k8s.api.autoscaling.v2.MetricStatus";
@@ -34,55 +34,55 @@ const SCALING: &str = "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerBehavior
 impl Conversion for Autoscaler {
     fn to_served(&self, mut stored: Value) -> Result<Value, Status> {
         let (spec, status) = (take(&mut stored, "spec"), take(&mut stored, "status"));
-        let mut notes: Vec<(&str, String)> = Vec::new();
-        let (own, others) = processor(list(&spec, "metrics"));
+        let mut entries: Vec<(&str, String)> = Vec::new();
+        let (cpu_target, others) = split_cpu_target(list(&spec, "metrics"));
         if !others.is_empty() {
-            notes.push((METRICS, array(others.into_iter().map(metric::spec_text))));
+            entries.push((METRICS, array(others.into_iter().map(metric::spec_to_v1))));
         }
         if has(&spec, "behavior") {
-            notes.push((BEHAVIOR, behavior::text(at(&spec, "behavior"))));
+            entries.push((BEHAVIOR, behavior::to_annotation(at(&spec, "behavior"))));
         }
         let current = list(&status, "currentMetrics");
         if !current.is_empty() {
-            notes.push((CURRENT, array(current.iter().map(metric::status_text))));
+            entries.push((CURRENT, array(current.iter().map(metric::status_to_v1))));
         }
         let conditions = list(&status, "conditions");
         if !conditions.is_empty() {
-            notes.push((CONDITIONS, array(conditions.iter().map(condition_text))));
+            entries.push((CONDITIONS, array(conditions.iter().map(condition_text))));
         }
-        annotate(&mut stored, notes);
-        put(&mut stored, "spec", old_spec(&spec, own));
-        put(&mut stored, "status", old_status(&status));
+        annotate(&mut stored, entries);
+        put(&mut stored, "spec", v1_spec(&spec, cpu_target));
+        put(&mut stored, "status", v1_status(&status));
         meta::set_type(&mut stored, "autoscaling/v1", KIND);
         Ok(stored)
     }
 
     fn to_stored(&self, mut served: Value) -> Result<Value, Status> {
         let (spec, status) = (take(&mut served, "spec"), take(&mut served, "status"));
-        let note =
+        let annotation =
             |name: &str| -> Option<Value> { serde_json::from_str(meta::annotation(&served, name)?).ok() };
-        let read = |name: &str, of: fn(&Value) -> Value, definition: &str| -> Vec<Value> {
+        let read = |name: &str, convert: fn(&Value) -> Value, definition: &str| -> Vec<Value> {
             let schema = schema::builtin(definition);
-            note(name).and_then(|found| fitting(&found, of, schema)).unwrap_or_default()
+            annotation(name).and_then(|found| convert_list(&found, convert, schema)).unwrap_or_default()
         };
-        let mut metrics = read(METRICS, metric::spec_of, METRIC_SPEC);
-        metrics.extend(int(&spec, "targetCPUUtilizationPercentage").map(utilization));
+        let mut metrics = read(METRICS, metric::spec_from_v1, METRIC_SPEC);
+        metrics.extend(int(&spec, "targetCPUUtilizationPercentage").map(cpu_metric_spec));
         if metrics.is_empty() {
-            metrics.push(utilization(UTILIZATION));
+            metrics.push(cpu_metric_spec(DEFAULT_CPU_PERCENT));
         }
-        let mut current = read(CURRENT, metric::status_of, METRIC_STATUS);
+        let mut current = read(CURRENT, metric::status_from_v1, METRIC_STATUS);
         // The annotation has the processor's use too, and more exactly.
         if current.is_empty() {
-            current.extend(int(&status, "currentCPUUtilizationPercentage").map(used));
+            current.extend(int(&status, "currentCPUUtilizationPercentage").map(cpu_metric_status));
         }
         let conditions = read(CONDITIONS, Value::clone, CONDITION);
-        let scaling = note(BEHAVIOR).map(|found| behavior::of(&found)).filter(|scaling| {
+        let scaling = annotation(BEHAVIOR).map(|found| behavior::from_annotation(&found)).filter(|scaling| {
             let schema = schema::builtin(SCALING);
             schema.is_some_and(|schema| decode::fits(&mut scaling.clone(), schema)) && *scaling != json!({})
         });
         annotate(&mut served, Vec::new());
-        put(&mut served, "spec", new_spec(&spec, metrics, scaling));
-        put(&mut served, "status", new_status(&status, current, conditions));
+        put(&mut served, "spec", v2_spec(&spec, metrics, scaling));
+        put(&mut served, "status", v2_status(&status, current, conditions));
         meta::set_type(&mut served, "autoscaling/v2", KIND);
         Ok(served)
     }
@@ -99,51 +99,51 @@ fn put(object: &mut Value, name: &str, value: Value) {
 }
 
 /// Puts these annotations in the place of those that a conversion made before.
-fn annotate(object: &mut Value, notes: Vec<(&str, String)>) {
+fn annotate(object: &mut Value, entries: Vec<(&str, String)>) {
     let had = object.pointer("/metadata/annotations").is_some_and(Value::is_object);
-    if !had && notes.is_empty() {
+    if !had && entries.is_empty() {
         return;
     }
     let Some(annotations) = object_mut(object, "metadata.annotations") else { return };
     for name in [METRICS, CURRENT, CONDITIONS, BEHAVIOR] {
         annotations.remove(name);
     }
-    annotations.extend(notes.into_iter().map(|(name, text)| (name.to_owned(), Value::String(text))));
+    annotations.extend(entries.into_iter().map(|(name, text)| (name.to_owned(), Value::String(text))));
     if annotations.is_empty() {
         meta::set(object, "annotations", Value::Null);
     }
 }
 
 /// Every item of a list in another form; nothing when one of them does not fit.
-fn fitting(found: &Value, of: fn(&Value) -> Value, schema: Option<&Schema>) -> Option<Vec<Value>> {
+fn convert_list(found: &Value, convert: fn(&Value) -> Value, schema: Option<&Schema>) -> Option<Vec<Value>> {
     let schema = schema?;
     let fit = |item: &Value| {
-        let mut item = of(item);
+        let mut item = convert(item);
         decode::fits(&mut item, schema).then_some(item)
     };
     found.as_array()?.iter().map(fit).collect()
 }
 
 /// The wanted use of the processor, and every other metric.
-fn processor(metrics: &[Value]) -> (Option<i64>, Vec<&Value>) {
-    let (mut own, mut others) = (None, Vec::new());
+fn split_cpu_target(metrics: &[Value]) -> (Option<i64>, Vec<&Value>) {
+    let (mut cpu_target, mut others) = (None, Vec::new());
     for metric in metrics {
-        let wanted = int(metric, "resource.target.averageUtilization")
+        let target = int(metric, "resource.target.averageUtilization")
             .filter(|_| text(metric, "type") == "Resource" && text(metric, "resource.name") == "cpu");
-        match wanted {
-            Some(wanted) if own.is_none() => own = Some(wanted),
+        match target {
+            Some(target) if cpu_target.is_none() => cpu_target = Some(target),
             _ => others.push(metric),
         }
     }
-    (own, others)
+    (cpu_target, others)
 }
 
-fn utilization(percent: i64) -> Value {
+fn cpu_metric_spec(percent: i64) -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu",
         "target": {"type": "Utilization", "averageUtilization": percent}}})
 }
 
-fn used(percent: i64) -> Value {
+fn cpu_metric_status(percent: i64) -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": percent}}})
 }
 
@@ -153,13 +153,13 @@ fn copy(from: &Value, names: &[&str]) -> Map<String, Value> {
     names.iter().filter_map(there).collect()
 }
 
-fn old_spec(spec: &Value, own: Option<i64>) -> Value {
+fn v1_spec(spec: &Value, cpu_target: Option<i64>) -> Value {
     let mut out = copy(spec, &["scaleTargetRef", "minReplicas", "maxReplicas"]);
-    out.extend(own.map(|percent| ("targetCPUUtilizationPercentage".to_owned(), percent.into())));
+    out.extend(cpu_target.map(|percent| ("targetCPUUtilizationPercentage".to_owned(), percent.into())));
     Value::Object(out)
 }
 
-fn new_spec(spec: &Value, metrics: Vec<Value>, scaling: Option<Value>) -> Value {
+fn v2_spec(spec: &Value, metrics: Vec<Value>, scaling: Option<Value>) -> Value {
     let mut out = copy(spec, &["scaleTargetRef", "minReplicas", "maxReplicas"]);
     out.insert("metrics".to_owned(), Value::Array(metrics));
     out.extend(scaling.map(|scaling| ("behavior".to_owned(), scaling)));
@@ -168,20 +168,20 @@ fn new_spec(spec: &Value, metrics: Vec<Value>, scaling: Option<Value>) -> Value 
 
 const COUNTS: [&str; 4] = ["observedGeneration", "lastScaleTime", "currentReplicas", "desiredReplicas"];
 
-fn old_status(status: &Value) -> Value {
+fn v1_status(status: &Value) -> Value {
     let mut out = copy(status, &COUNTS);
     for name in ["currentReplicas", "desiredReplicas"] {
         out.entry(name).or_insert_with(|| 0.into());
     }
-    let of_processor = list(status, "currentMetrics").iter().find_map(|metric| {
-        let is_own = text(metric, "type") == "Resource" && text(metric, "resource.name") == "cpu";
-        int(metric, "resource.current.averageUtilization").filter(|_| is_own)
+    let cpu_utilization = list(status, "currentMetrics").iter().find_map(|metric| {
+        let is_cpu = text(metric, "type") == "Resource" && text(metric, "resource.name") == "cpu";
+        int(metric, "resource.current.averageUtilization").filter(|_| is_cpu)
     });
-    out.extend(of_processor.map(|used| ("currentCPUUtilizationPercentage".to_owned(), used.into())));
+    out.extend(cpu_utilization.map(|used| ("currentCPUUtilizationPercentage".to_owned(), used.into())));
     Value::Object(out)
 }
 
-fn new_status(status: &Value, current: Vec<Value>, conditions: Vec<Value>) -> Value {
+fn v2_status(status: &Value, current: Vec<Value>, conditions: Vec<Value>) -> Value {
     let mut out = copy(status, &COUNTS);
     // The new form leaves this number out when it is zero.
     if out.get("currentReplicas").and_then(Value::as_i64) == Some(0) {
@@ -197,22 +197,22 @@ fn new_status(status: &Value, current: Vec<Value>, conditions: Vec<Value>) -> Va
 
 fn condition_text(condition: &Value) -> String {
     let time = at(condition, "lastTransitionTime");
-    ordered(&[
-        ("type", some(at(condition, "type"))),
-        ("status", some(at(condition, "status"))),
+    ordered_object(&[
+        ("type", json_if_set(at(condition, "type"))),
+        ("status", json_if_set(at(condition, "status"))),
         ("lastTransitionTime", Some(time.to_string())),
-        ("reason", some(at(condition, "reason"))),
-        ("message", some(at(condition, "message"))),
+        ("reason", json_if_set(at(condition, "reason"))),
+        ("message", json_if_set(at(condition, "message"))),
     ])
 }
 
 /// A value as JSON, if it is there.
-fn some(value: &Value) -> Option<String> {
+fn json_if_set(value: &Value) -> Option<String> {
     (!value.is_null()).then(|| value.to_string())
 }
 
 /// A JSON object with the members that are there, in this order.
-fn ordered(members: &[(&str, Option<String>)]) -> String {
+fn ordered_object(members: &[(&str, Option<String>)]) -> String {
     let there = members.iter().filter_map(|(name, json)| Some(format!("{name:?}:{}", json.as_ref()?)));
     format!("{{{}}}", there.collect::<Vec<_>>().join(","))
 }

@@ -10,7 +10,7 @@ use super::Conversion;
 pub(super) struct Event;
 
 /// A field and what it holds where nobody said anything.
-type Filler = (&'static str, fn() -> Value);
+type FieldDefault = (&'static str, fn() -> Value);
 
 /// Fields by their names in `events.k8s.io/v1` and in `core/v1`.
 const NAMES: [(&str, &str); 7] = [
@@ -23,16 +23,16 @@ const NAMES: [(&str, &str); 7] = [
     ("deprecatedCount", "count"),
 ];
 /// Fields that each form always has, and what they are when nothing is said.
-const ALWAYS_SHOWN: [Filler; 5] = [
+const ALWAYS_SERVED: [FieldDefault; 5] = [
     ("regarding", || json!({})),
     ("deprecatedSource", || json!({})),
     ("deprecatedFirstTimestamp", || Value::Null),
     ("deprecatedLastTimestamp", || Value::Null),
     ("eventTime", || Value::Null),
 ];
-const ALWAYS_STORED: [Filler; 1] = [("involvedObject", || json!({}))];
+const ALWAYS_STORED: [FieldDefault; 1] = [("involvedObject", || json!({}))];
 /// Texts that `events.k8s.io/v1` leaves out when they are empty.
-const LEFT_OUT: [&str; 2] = ["reportingController", "reportingInstance"];
+const OMIT_EMPTY: [&str; 2] = ["reportingController", "reportingInstance"];
 
 impl Conversion for Event {
     fn to_served(&self, mut stored: Value) -> Result<Value, Status> {
@@ -40,12 +40,12 @@ impl Conversion for Event {
             for (served, kept) in NAMES {
                 rename(fields, kept, served);
             }
-            for name in LEFT_OUT {
+            for name in OMIT_EMPTY {
                 if fields.get(name).is_some_and(|value| value == "") {
                     fields.remove(name);
                 }
             }
-            complete(fields, &ALWAYS_SHOWN);
+            fill_missing(fields, &ALWAYS_SERVED);
         }
         meta::set_type(&mut stored, "events.k8s.io/v1", "Event");
         Ok(stored)
@@ -56,7 +56,7 @@ impl Conversion for Event {
             for (served, kept) in NAMES {
                 rename(fields, served, kept);
             }
-            complete(fields, &ALWAYS_STORED);
+            fill_missing(fields, &ALWAYS_STORED);
         }
         meta::set_type(&mut served, "v1", "Event");
         Ok(served)
@@ -69,7 +69,7 @@ fn rename(fields: &mut Map<String, Value>, from: &str, to: &str) {
     }
 }
 
-fn complete(fields: &mut Map<String, Value>, always: &[Filler]) {
+fn fill_missing(fields: &mut Map<String, Value>, always: &[FieldDefault]) {
     for (name, value) in always {
         if !fields.contains_key(*name) {
             fields.insert((*name).to_owned(), value());

@@ -84,18 +84,18 @@ pub fn builtin(group: &str, version: &str, plural: &str) -> Option<&'static Alia
 /// A built-in object in the form of another `apiVersion` that shows it, with the schema of that
 /// form. `None` when no other form has that `apiVersion`.
 #[must_use]
-pub fn between(object: &Value, api_version: &str) -> Option<(Value, &'static Schema)> {
+pub fn to_version(object: &Value, api_version: &str) -> Option<(Value, &'static Schema)> {
     let kind = meta::kind(object);
-    let (from, to) = (row(meta::api_version(object), kind)?, row(api_version, kind)?);
+    let (from, to) = (find_resource(meta::api_version(object), kind)?, find_resource(api_version, kind)?);
     if from.storage_group() != to.storage_group() || from.plural != to.plural {
         return None;
     }
-    let way = |row: &Resource| builtin(&row.group, &row.version, &row.plural);
-    let stored = match way(from) {
+    let alias_of = |row: &Resource| builtin(&row.group, &row.version, &row.plural);
+    let stored = match alias_of(from) {
         Some(alias) => alias.conversion.to_stored(object.clone()).ok()?,
         None => object.clone(),
     };
-    let served = match way(to) {
+    let served = match alias_of(to) {
         Some(alias) => alias.conversion.to_served(stored).ok()?,
         None => stored,
     };
@@ -105,10 +105,10 @@ pub fn between(object: &Value, api_version: &str) -> Option<(Value, &'static Sch
 /// Whether a built-in kind is served in an `apiVersion`.
 #[must_use]
 pub fn is_served(api_version: &str, kind: &str) -> bool {
-    row(api_version, kind).is_some()
+    find_resource(api_version, kind).is_some()
 }
 
-fn row(api_version: &str, kind: &str) -> Option<&'static Resource> {
+fn find_resource(api_version: &str, kind: &str) -> Option<&'static Resource> {
     resource::builtin().iter().find(|row| row.kind == kind && row.api_version() == api_version)
 }
 
@@ -132,11 +132,11 @@ mod tests {
     #[test]
     fn forms_of_one_object_are_found_by_their_version() {
         let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": "m"});
-        let (served, schema) = between(&event, "events.k8s.io/v1").unwrap();
+        let (served, schema) = to_version(&event, "events.k8s.io/v1").unwrap();
         assert_eq!((&served["note"], schema.short_definition()), (&json!("m"), "Event"));
-        let (back, _) = between(&served, "v1").unwrap();
+        let (back, _) = to_version(&served, "v1").unwrap();
         assert_eq!(back["message"], "m");
-        assert!(between(&event, "apps/v1").is_none());
-        assert!(between(&json!({"apiVersion": "a.b/v1", "kind": "Kite"}), "a.b/v2").is_none());
+        assert!(to_version(&event, "apps/v1").is_none());
+        assert!(to_version(&json!({"apiVersion": "a.b/v1", "kind": "Kite"}), "a.b/v2").is_none());
     }
 }

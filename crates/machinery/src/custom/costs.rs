@@ -3,14 +3,14 @@
 use coracle_api::field::{FieldError, FieldErrors, FieldPath};
 use coracle_api::schema::Schema;
 
-use crate::cel::{Program, Size, most_in_request};
+use crate::cel::{Program, Size, max_cardinality};
 
 /// Most that a rule may cost for one object (kube-apiserver's figure, as all here).
 const RULE_MAX: u64 = 10_000_000;
 /// Most that all rules of a schema may cost for one object.
 const SCHEMA_MAX: u64 = 100_000_000;
 /// How many of the most expensive rules are named when all together are too expensive.
-const NAMED_MAX: usize = 4;
+const REPORTED_MAX: usize = 4;
 
 /// The costs of the rules of one schema.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Costs {
     is_stored: bool,
     total: u64,
     /// Paths of the most expensive rules, most expensive first.
-    dearest: Vec<(u64, String)>,
+    most_expensive: Vec<(u64, String)>,
 }
 
 impl Costs {
@@ -35,22 +35,22 @@ impl Costs {
         program: &Program,
         schema: &Schema,
         old_is_optional: bool,
-        count: Option<u64>,
+        cardinality: Option<u64>,
         (name, path): (&str, FieldPath<'_>),
         errors: &mut FieldErrors,
     ) {
-        let old = if old_is_optional { Size::Optional(schema) } else { Size::Of(schema) };
-        let once = program.estimate(&[("self", Size::Of(schema)), ("oldSelf", old)]);
-        let cost = once.saturating_mul(count.unwrap_or_else(|| most_in_request(schema)));
+        let old = if old_is_optional { Size::Optional(schema) } else { Size::Schema(schema) };
+        let once = program.estimate(&[("self", Size::Schema(schema)), ("oldSelf", old)]);
+        let cost = once.saturating_mul(cardinality.unwrap_or_else(|| max_cardinality(schema)));
         if cost > RULE_MAX && !self.is_stored {
-            let why = exceeds(&format!("estimated {name} cost"), cost, RULE_MAX);
-            errors.push(FieldError::forbidden(path, why));
+            let message = over_budget_message(&format!("estimated {name} cost"), cost, RULE_MAX);
+            errors.push(FieldError::forbidden(path, message));
         }
         self.total = self.total.saturating_add(cost);
         if cost >= SCHEMA_MAX / 100 {
-            self.dearest.push((cost, path.to_string()));
-            self.dearest.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
-            self.dearest.truncate(NAMED_MAX);
+            self.most_expensive.push((cost, path.to_string()));
+            self.most_expensive.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
+            self.most_expensive.truncate(REPORTED_MAX);
         }
     }
 
@@ -59,16 +59,16 @@ impl Costs {
         if self.total <= SCHEMA_MAX {
             return;
         }
-        let why = "contributed to estimated rule & messageExpression cost total exceeding cost limit for entire \
+        let message = "contributed to estimated rule & messageExpression cost total exceeding cost limit for entire \
                    OpenAPIv3 schema";
-        errors.extend(self.dearest.into_iter().map(|(_, path)| FieldError::forbidden(path, why)));
+        errors.extend(self.most_expensive.into_iter().map(|(_, path)| FieldError::forbidden(path, message)));
         let what = "x-kubernetes-validations estimated rule & messageExpression cost total for entire OpenAPIv3 \
                     schema";
-        errors.push(FieldError::forbidden(path, exceeds(what, self.total, SCHEMA_MAX)));
+        errors.push(FieldError::forbidden(path, over_budget_message(what, self.total, SCHEMA_MAX)));
     }
 }
 
-fn exceeds(what: &str, cost: u64, limit: u64) -> String {
+fn over_budget_message(what: &str, cost: u64, limit: u64) -> String {
     #[expect(clippy::cast_precision_loss, reason = "a factor that people read")]
     let factor = cost as f64 / limit as f64;
     let factor = match factor {

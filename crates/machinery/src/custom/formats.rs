@@ -47,7 +47,7 @@ static COLOR: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(r"(?i)^#?(?:[0-9a-f]{3}|[0-9a-f]{6})$").ok());
 static HEX_ID: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(r"(?i)^[0-9a-f]{24}$").ok());
 
-fn fits(pattern: &LazyLock<Option<Regex>>, text: &str) -> bool {
+fn is_match(pattern: &LazyLock<Option<Regex>>, text: &str) -> bool {
     pattern.as_ref().is_none_or(|pattern| pattern.is_match(text))
 }
 
@@ -56,12 +56,12 @@ const HOSTNAME_BYTES_MAX: usize = 255;
 /// The longest label of one.
 const LABEL_BYTES_MAX: usize = 63;
 /// Formats that are known but not looked into.
-const FREE: [&str; 5] = ["int32", "int64", "float", "double", "password"];
+const UNCHECKED: [&str; 5] = ["int32", "int64", "float", "double", "password"];
 
 /// Whether a format is known at all: a definition with another gets a warning.
 #[must_use]
 pub fn is_known(format: &str) -> bool {
-    FREE.contains(&format) || check(format, "").is_some()
+    UNCHECKED.contains(&format) || check(format, "").is_some()
 }
 
 /// Whether a text has a format; `None` when the format is not known. Dashes in the name mean nothing.
@@ -71,26 +71,26 @@ pub(super) fn check(format: &str, text: &str) -> Option<bool> {
         "date-time" | "datetime" => text
             .to_lowercase()
             .split_once('t')
-            .is_some_and(|(date, time)| is_date(date) && fits(&TIME_OF_DAY, time)),
+            .is_some_and(|(date, time)| is_date(date) && is_match(&TIME_OF_DAY, time)),
         "duration" => time::duration(text).is_ok() || has_amount(text),
         "ipv4" => text.contains('.') && names::parse_ip(text).is_some(),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
         "cidr" => names::Cidr::parse(text).is_some(),
-        "mac" => fits(&MAC, text),
-        "uuid" => fits(&UUID, text),
-        "uuid3" | "uuid4" | "uuid5" => fits(&UUID, text) && is_of_version(text, &format[4..]),
-        "email" => fits(&EMAIL, text),
+        "mac" => is_match(&MAC, text),
+        "uuid" => is_match(&UUID, text),
+        "uuid3" | "uuid4" | "uuid5" => is_match(&UUID, text) && has_uuid_version(text, &format[4..]),
+        "email" => is_match(&EMAIL, text),
         "hostname" => is_hostname(text),
-        "uri" => fits(&URI, text),
+        "uri" => is_match(&URI, text),
         "byte" => !text.is_empty() && base64::engine::general_purpose::STANDARD.decode(text).is_ok(),
-        "hexcolor" => fits(&COLOR, text),
-        "rgbcolor" => is_mixed_color(text),
-        "bsonobjectid" => fits(&HEX_ID, text),
-        "ssn" => fits(&SSN, text),
+        "hexcolor" => is_match(&COLOR, text),
+        "rgbcolor" => is_rgb_color(text),
+        "bsonobjectid" => is_match(&HEX_ID, text),
+        "ssn" => is_match(&SSN, text),
         "isbn" => is_isbn10(text) || is_isbn13(text),
         "isbn10" => is_isbn10(text),
         "isbn13" => is_isbn13(text),
-        "creditcard" => is_card(text),
+        "creditcard" => is_credit_card(text),
         "k8s-short-name" | "k8sshortname" => names::dns1123_label(text).is_empty(),
         "k8s-long-name" | "k8slongname" => names::dns1123_subdomain(text).is_empty(),
         _ if format.contains('-') => return check(&format.replace('-', ""), text),
@@ -105,7 +105,7 @@ fn is_date(text: &str) -> bool {
 /// Labels that end in one of letters only; or one word, which may have a dash behind its first sign and
 /// nowhere else.
 fn is_hostname(text: &str) -> bool {
-    if text.len() > HOSTNAME_BYTES_MAX || !fits(&HOSTNAME, text) {
+    if text.len() > HOSTNAME_BYTES_MAX || !is_match(&HOSTNAME, text) {
         return false;
     }
     let is_label = |label: &str| {
@@ -125,7 +125,7 @@ fn is_hostname(text: &str) -> bool {
 }
 
 /// Whether a text is `rgb(…)` with three numbers that fit into a byte.
-fn is_mixed_color(text: &str) -> bool {
+fn is_rgb_color(text: &str) -> bool {
     let Some(parts) = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')')) else { return false };
     let is_part = |part: &str| part.parse::<u8>().is_ok_and(|number| number.to_string() == part);
     parts.split(',').count() == 3 && parts.split(',').all(|part| is_part(part.trim()))
@@ -140,14 +140,14 @@ fn has_amount(text: &str) -> bool {
 }
 
 /// Whether a UUID says that it was made in this way. Random and hashed ones tell their variant, too.
-fn is_of_version(uuid: &str, version: &str) -> bool {
+fn has_uuid_version(uuid: &str, version: &str) -> bool {
     let digits = uuid.replace('-', "").to_lowercase();
     digits[12..].starts_with(version) && (version == "3" || digits[16..].starts_with(['8', '9', 'a', 'b']))
 }
 
 /// The digits of a number that people group; `None` when there is something else in it.
 fn digits(text: &str) -> Option<Vec<u32>> {
-    text.chars().filter(|sign| !matches!(sign, '-' | ' ')).map(|sign| sign.to_digit(10)).collect()
+    text.chars().filter(|c| !matches!(c, '-' | ' ')).map(|c| c.to_digit(10)).collect()
 }
 
 fn is_isbn10(text: &str) -> bool {
@@ -167,7 +167,7 @@ fn is_isbn13(text: &str) -> bool {
 }
 
 /// Whether a number has the length and the check digit of a card.
-fn is_card(text: &str) -> bool {
+fn is_credit_card(text: &str) -> bool {
     let all = digits(text).unwrap_or_default();
     let weighted = all.iter().rev().zip([1_u32, 2].into_iter().cycle()).map(|(digit, factor)| {
         let product = digit * factor;

@@ -11,21 +11,21 @@ use serde_json::{Map, Value};
 use crate::metadata::validate_embedded;
 
 /// What is wrong with the whole objects within `object`.
-pub(super) fn embedded(object: &Value, schema: &Schema, errors: &mut FieldErrors) {
+pub(super) fn validate_embedded_resources(object: &Value, schema: &Schema, errors: &mut FieldErrors) {
     walk(object, schema, &FieldPath::ROOT, &mut |value, of, path| {
         // The outermost has been looked at.
         if of.embedded && value.is_object() && !std::ptr::eq(value, object) {
-            whole(value, path, errors);
+            validate_resource(value, path, errors);
         }
     });
 }
 
 /// The items that are in `object` more often than their list allows.
-pub(super) fn repeated(object: &Value, schema: &Schema) -> FieldErrors {
+pub(super) fn duplicate_errors(object: &Value, schema: &Schema) -> FieldErrors {
     let mut errors = FieldErrors::new();
     walk(object, schema, &FieldPath::ROOT, &mut |value, of, path| {
         if let Some(items) = value.as_array() {
-            unique(items, &of.list_type, path, &mut errors);
+            validate_unique(items, &of.list_type, path, &mut errors);
         }
     });
     errors
@@ -59,25 +59,25 @@ fn walk(
 }
 
 /// What an embedded resource must have.
-fn whole(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn validate_resource(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let required = ["apiVersion", "kind"].into_iter().filter(|name| object.get(name).is_none());
     errors.extend(required.map(|name| FieldError::required(path.child(name), "")));
-    let mut told = |name: &str, wrong: fn(&str) -> Option<String>| {
+    let mut check_field = |name: &str, validate: fn(&str) -> Option<String>| {
         let Some(value) = object.get(name) else { return };
-        let why = match value.as_str() {
+        let message = match value.as_str() {
             None => Some("must be a string".to_owned()),
             Some("") => Some("must not be empty".to_owned()),
-            Some(text) => wrong(text),
+            Some(text) => validate(text),
         };
-        errors.extend(why.map(|why| FieldError::invalid(path.child(name), value.clone(), why)));
+        errors.extend(message.map(|message| FieldError::invalid(path.child(name), value.clone(), message)));
     };
-    told("apiVersion", |text| {
+    check_field("apiVersion", |text| {
         let is_one = split_api_version(text).is_some();
         (!is_one).then(|| format!("unexpected GroupVersion string: {text}"))
     });
-    told("kind", |text| {
-        let why = names::dns1035_label(&text.to_lowercase()).join(",");
-        (!why.is_empty()).then(|| format!("may have mixed case, but should otherwise match: {why}"))
+    check_field("kind", |text| {
+        let message = names::dns1035_label(&text.to_lowercase()).join(",");
+        (!message.is_empty()).then(|| format!("may have mixed case, but should otherwise match: {message}"))
     });
     let mut found = FieldErrors::new();
     validate_embedded(object, &mut found);
@@ -87,7 +87,7 @@ fn whole(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// What tells an item of a list from the others, where there is such a thing.
-pub(super) fn identity(item: &Value, list_type: &ListType) -> Option<Value> {
+pub(super) fn item_key(item: &Value, list_type: &ListType) -> Option<Value> {
     match list_type {
         ListType::Atomic => None,
         ListType::Set => Some(item.clone()),
@@ -99,10 +99,10 @@ pub(super) fn identity(item: &Value, list_type: &ListType) -> Option<Value> {
 }
 
 /// Tells of items that are there again, each once.
-fn unique(items: &[Value], list_type: &ListType, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn validate_unique(items: &[Value], list_type: &ListType, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut times: HashMap<String, usize> = HashMap::new();
     for (at, item) in items.iter().enumerate() {
-        let Some(identity) = identity(item, list_type) else { continue };
+        let Some(identity) = item_key(item, list_type) else { continue };
         let seen = times.entry(identity.to_string()).or_default();
         *seen += 1;
         if *seen == 2 {

@@ -35,15 +35,15 @@ pub fn validate(
     warnings: &mut Vec<String>,
 ) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    values::value(object, old, schema, &FieldPath::ROOT, &mut errors);
+    values::validate(object, old, schema, &FieldPath::ROOT, &mut errors);
     // What several parts of a schema say is told once.
-    let mut told = HashSet::new();
-    errors.retain(|error| told.insert(error.to_string()));
-    inside::embedded(object, schema, &mut errors);
-    let repeated = inside::repeated(object, schema);
+    let mut seen = HashSet::new();
+    errors.retain(|error| seen.insert(error.to_string()));
+    inside::validate_embedded_resources(object, schema, &mut errors);
+    let duplicates = inside::duplicate_errors(object, schema);
     // Lists that were wrong already may stay so.
-    if !repeated.is_empty() && old.is_none_or(|old| inside::repeated(old, schema).is_empty()) {
-        errors.extend(repeated);
+    if !duplicates.is_empty() && old.is_none_or(|old| inside::duplicate_errors(old, schema).is_empty()) {
+        errors.extend(duplicates);
     }
     if rules.is_empty() {
         return errors;
@@ -59,9 +59,9 @@ pub fn validate(
         )
     };
     if errors.iter().any(blocks) {
-        let why = "some validation rules were not checked because the object was invalid; correct the existing errors to \
+        let message = "some validation rules were not checked because the object was invalid; correct the existing errors to \
                    complete validation";
-        errors.push(FieldError::invalid(NOWHERE, Value::Null, why));
+        errors.push(FieldError::invalid(NIL_PATH, Value::Null, message));
     } else {
         rules.validate(object, old, schema, &mut errors, warnings);
     }
@@ -78,8 +78,8 @@ pub fn validate_default(default: &Value, schema: &Schema, rules: &Rules, budget:
     if pruned != *default {
         errors.push(FieldError::invalid("", default.clone(), "must not have unknown fields"));
     }
-    values::value(default, None, schema, &FieldPath::ROOT, &mut errors);
-    if errors.is_empty() && !rules.is_empty() && !budget.is_spent() && rules.are_sound() {
+    values::validate(default, None, schema, &FieldPath::ROOT, &mut errors);
+    if errors.is_empty() && !rules.is_empty() && !budget.is_spent() && rules.all_compiled() {
         crate::defaults::apply(&mut pruned, schema);
         rules.validate_default(&pruned, schema, budget, &mut errors);
     }
@@ -87,7 +87,7 @@ pub fn validate_default(default: &Value, schema: &Schema, rules: &Rules, budget:
 }
 
 /// The path of what is wrong with no field in particular.
-const NOWHERE: &str = "<nil>";
+const NIL_PATH: &str = "<nil>";
 /// Faults after which nobody looks for more: a list may have a million items, and each error a long text.
 pub(crate) const ERRORS_MAX: usize = 1_000;
 

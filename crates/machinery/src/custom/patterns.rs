@@ -14,12 +14,12 @@ const PATTERN_BYTES: [usize; 4] = [1 << 14, 1 << 17, 1 << 20, 1 << 22];
 const NAMES_BYTES: usize = 1 << 20;
 /// Most bytes that the patterns that are kept may take together; beyond it all are forgotten and compiled
 /// anew.
-const KEPT_BYTES_MAX: usize = 16 << 20;
+const CACHE_BYTES_MAX: usize = 16 << 20;
 
 /// Whether a text matches a pattern; nothing matches one that is no regular expression.
 pub(super) fn matches(pattern: &str, text: &str) -> bool {
-    static KNOWN: LazyLock<Mutex<PatternCache>> = LazyLock::new(Mutex::default);
-    let compiled = KNOWN.lock().unwrap_or_else(PoisonError::into_inner).get(pattern);
+    static CACHE: LazyLock<Mutex<PatternCache>> = LazyLock::new(Mutex::default);
+    let compiled = CACHE.lock().unwrap_or_else(PoisonError::into_inner).get(pattern);
     compiled.is_some_and(|pattern| pattern.is_match(text))
 }
 
@@ -37,7 +37,7 @@ impl PatternCache {
             return known.clone();
         }
         let (compiled, bytes) = compile(pattern);
-        if self.bytes + bytes > KEPT_BYTES_MAX {
+        if self.bytes + bytes > CACHE_BYTES_MAX {
             *self = Self::default();
         }
         self.bytes += bytes;
@@ -75,7 +75,7 @@ mod tests {
         assert!(small < 2 * PATTERN_BYTES[0]);
         assert!(known.get("[a-z]{5000}").is_some());
         assert!(known.bytes >= small + PATTERN_BYTES[1], "larger ones count for more");
-        known.bytes = KEPT_BYTES_MAX;
+        known.bytes = CACHE_BYTES_MAX;
         known.get("b");
         assert_eq!(known.patterns.len(), 1);
     }

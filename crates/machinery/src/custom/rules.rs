@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::ERRORS_MAX;
 use super::costs::Costs;
-use super::values::counterparts;
+use super::values::correlate;
 use crate::cel::{self, Budget, Program, Type};
 
 /// Warnings that one object can earn; the rest would not fit into an answer.
@@ -16,7 +16,7 @@ const WARNINGS_MAX: usize = 100;
 /// The rules of a schema, compiled: only branches that have some.
 #[derive(Debug, Default)]
 pub struct Rules {
-    here: Vec<Rule>,
+    own: Vec<Rule>,
     fields: Vec<(String, Rules)>,
     items: Option<Box<Rules>>,
     additional: Option<Box<Rules>>,
@@ -41,15 +41,17 @@ struct Rule {
 impl Rules {
     /// Compiles the rules of a schema.
     #[must_use]
-    pub fn of(schema: &Schema) -> Self {
+    pub fn compile(schema: &Schema) -> Self {
         let below = |node: &Option<Node>| {
-            let rules = node.as_ref().map(|node| Self::of(node.schema())).filter(|rules| !rules.is_empty());
+            let rules =
+                node.as_ref().map(|node| Self::compile(node.schema())).filter(|rules| !rules.is_empty());
             rules.map(Box::new)
         };
-        let written = schema.rules.as_ref().map(|rules| rules.validations.as_slice()).unwrap_or_default();
-        let fields = schema.fields.iter().map(|field| (field.name.to_string(), Self::of(field.schema())));
+        let declared = schema.rules.as_ref().map(|rules| rules.validations.as_slice()).unwrap_or_default();
+        let fields =
+            schema.fields.iter().map(|field| (field.name.to_string(), Self::compile(field.schema())));
         Self {
-            here: written.iter().map(|rule| Rule::of(rule, schema)).collect(),
+            own: declared.iter().map(|rule| Rule::compile(rule, schema)).collect(),
             fields: fields.filter(|(_, rules)| !rules.is_empty()).collect(),
             items: below(&schema.items),
             additional: below(&schema.additional),
@@ -57,7 +59,7 @@ impl Rules {
     }
 
     /// None at all.
-    const NONE: &'static Self = &Self { here: Vec::new(), fields: Vec::new(), items: None, additional: None };
+    const NONE: &'static Self = &Self { own: Vec::new(), fields: Vec::new(), items: None, additional: None };
 
     /// Those for the values of a field.
     #[must_use]
@@ -81,14 +83,14 @@ impl Rules {
     /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.here.is_empty() && self.fields.is_empty() && self.items.is_none() && self.additional.is_none()
+        self.own.is_empty() && self.fields.is_empty() && self.items.is_none() && self.additional.is_none()
     }
 
     /// Whether all can be run; what is wrong with the others is told where they are written.
-    pub(super) fn are_sound(&self) -> bool {
+    pub(super) fn all_compiled(&self) -> bool {
         let inner = self.items.iter().chain(&self.additional).map(|rules| &**rules);
         let mut below = self.fields.iter().map(|(_, rules)| rules).chain(inner);
-        self.here.iter().all(|rule| rule.program.is_ok()) && below.all(Self::are_sound)
+        self.own.iter().all(|rule| rule.program.is_ok()) && below.all(Self::all_compiled)
     }
 
     /// Finds the rules that an object breaks. Where nothing has changed that is told as a warning only.
@@ -100,8 +102,8 @@ impl Rules {
         errors: &mut FieldErrors,
         warnings: &mut Vec<String>,
     ) {
-        let mut run = Run { budget: Budget::default(), errors, warnings };
-        run.value(self, object, (old, false), schema, &FieldPath::ROOT);
+        let mut validator = Validator { budget: Budget::default(), errors, warnings };
+        validator.visit(self, object, (old, false), schema, &FieldPath::ROOT);
     }
 
     /// Finds the rules that a default breaks: it must do for a new object, and stand beside itself in one that
@@ -115,9 +117,10 @@ impl Rules {
     ) {
         let mut left = budget.clone();
         for old in [None, Some(default)] {
-            let mut run = Run { budget: budget.clone(), errors: &mut *errors, warnings: &mut Vec::new() };
-            run.value(self, default, (old, false), schema, &FieldPath::ROOT);
-            left = left.min(run.budget);
+            let mut validator =
+                Validator { budget: budget.clone(), errors: &mut *errors, warnings: &mut Vec::new() };
+            validator.visit(self, default, (old, false), schema, &FieldPath::ROOT);
+            left = left.min(validator.budget);
             if !errors.is_empty() {
                 break;
             }
@@ -127,26 +130,26 @@ impl Rules {
 }
 
 impl Rule {
-    fn of(written: &Value, schema: &Schema) -> Self {
-        let source = text(written, "rule").to_owned();
-        let flag = |name: &str| written.get(name).and_then(Value::as_bool).unwrap_or_default();
+    fn compile(declared: &Value, schema: &Schema) -> Self {
+        let source = text(declared, "rule").to_owned();
+        let flag = |name: &str| declared.get(name).and_then(Value::as_bool).unwrap_or_default();
         let old_is_optional = flag("optionalOldSelf");
-        let message_expression = text(written, "messageExpression");
+        let message_expression = text(declared, "messageExpression");
         let program = Program::compile(&source, &variables(schema, old_is_optional));
         Self {
             is_transition: program.as_ref().is_ok_and(|program| program.uses("oldSelf")),
             program,
-            message: text(written, "message").to_owned(),
+            message: text(declared, "message").to_owned(),
             message_expression: Program::compile(message_expression, &variables(schema, old_is_optional))
                 .ok()
                 .filter(|_| !message_expression.is_empty()),
-            kind: match text(written, "reason") {
+            kind: match text(declared, "reason") {
                 "FieldValueForbidden" => ErrorType::Forbidden,
                 "FieldValueRequired" => ErrorType::Required,
                 "FieldValueDuplicate" => ErrorType::Duplicate,
                 _ => ErrorType::Invalid,
             },
-            field_path: text(written, "fieldPath").to_owned(),
+            field_path: text(declared, "fieldPath").to_owned(),
             old_is_optional,
             source,
         }
@@ -154,45 +157,45 @@ impl Rule {
 }
 
 fn variables(schema: &Schema, old_is_optional: bool) -> [(&'static str, Type<'_>); 2] {
-    let of = Type::of(schema);
+    let of = Type::from_schema(schema);
     let old = if old_is_optional { Type::Optional(Box::new(of.clone())) } else { of.clone() };
     [("self", of), ("oldSelf", old)]
 }
 
-struct Run<'e> {
+struct Validator<'e> {
     budget: Budget,
     errors: &'e mut FieldErrors,
     warnings: &'e mut Vec<String>,
 }
 
-impl Run<'_> {
+impl Validator<'_> {
     /// `old` is what the value was, if that can be found, and `is_kept` whether what it lies in is as it was.
-    fn value(
+    fn visit(
         &mut self,
         rules: &Rules,
         value: &Value,
-        (old, is_kept): (Option<&Value>, bool),
+        (old, is_unchanged): (Option<&Value>, bool),
         schema: &Schema,
         path: &FieldPath<'_>,
     ) {
         if self.errors.len() >= ERRORS_MAX || self.budget.is_spent() {
             return;
         }
-        let is_kept = is_kept || old == Some(value);
-        if !rules.here.is_empty() {
-            self.here(&rules.here, value, (old, is_kept), schema, path);
+        let is_unchanged = is_unchanged || old == Some(value);
+        if !rules.own.is_empty() {
+            self.run_rules(&rules.own, value, (old, is_unchanged), schema, path);
         }
         for (name, rules) in &rules.fields {
-            if let (Some(value), Some(field)) = (present(value, name), schema.field(name)) {
-                let old = old.and_then(|old| present(old, name));
-                self.value(rules, value, (old, is_kept), field.schema(), &path.child(name));
+            if let (Some(value), Some(field)) = (non_null(value, name), schema.field(name)) {
+                let old = old.and_then(|old| non_null(old, name));
+                self.visit(rules, value, (old, is_unchanged), field.schema(), &path.child(name));
             }
         }
         if let (Some(rules), Some(of), Some(items)) = (&rules.items, schema.item(), value.as_array()) {
-            let before = counterparts(items, old, &schema.list_type);
+            let before = correlate(items, old, &schema.list_type);
             for (at, (item, old)) in items.iter().zip(before).enumerate() {
                 if !item.is_null() {
-                    self.value(rules, item, (old, is_kept), of, &path.index(at));
+                    self.visit(rules, item, (old, is_unchanged), of, &path.index(at));
                 }
             }
         }
@@ -202,22 +205,22 @@ impl Run<'_> {
             let members =
                 members.iter().filter(|(name, value)| schema.field(name).is_none() && !value.is_null());
             for (name, member) in members {
-                let old = old.and_then(|old| present(old, name));
-                self.value(rules, member, (old, is_kept), node.schema(), &path.key(name));
+                let old = old.and_then(|old| non_null(old, name));
+                self.visit(rules, member, (old, is_unchanged), node.schema(), &path.key(name));
             }
         }
     }
 
     /// Runs the rules of one value.
-    fn here(
+    fn run_rules(
         &mut self,
         rules: &[Rule],
         value: &Value,
-        (old, is_kept): (Option<&Value>, bool),
+        (old, is_unchanged): (Option<&Value>, bool),
         schema: &Schema,
         path: &FieldPath<'_>,
     ) {
-        let seen = cel::typed(value, schema);
+        let current = cel::typed(value, schema);
         let before = old.filter(|_| rules.iter().any(|rule| rule.is_transition));
         let before = before.map(|old| cel::typed(old, schema));
         let sizes = [("self", value), ("oldSelf", old.unwrap_or(&Value::Null))];
@@ -232,16 +235,16 @@ impl Run<'_> {
             } else {
                 before.unwrap_or(::cel::Value::Null)
             };
-            let variables = [("self", seen.clone()), ("oldSelf", before)];
+            let variables = [("self", current.clone()), ("oldSelf", before)];
             let evaluate = |program: &Program| program.evaluate(&variables, &sizes, &mut self.budget);
-            let error = rule.judge(value, path, evaluate);
+            let error = rule.validate(value, path, evaluate);
             if self.budget.is_spent() {
-                let why = "validation failed due to running out of cost budget, no further validation rules will be run";
-                self.errors.push(FieldError::invalid(path, type_name(value), why));
+                let message = "validation failed due to running out of cost budget, no further validation rules will be run";
+                self.errors.push(FieldError::invalid(path, type_name(value), message));
                 return;
             }
             let Some(error) = error else { continue };
-            if !is_kept || rule.is_transition {
+            if !is_unchanged || rule.is_transition {
                 self.errors.push(error);
                 continue;
             }
@@ -255,7 +258,7 @@ impl Run<'_> {
 
 impl Rule {
     /// What the rule has against a value.
-    fn judge(
+    fn validate(
         &self,
         value: &Value,
         path: &FieldPath<'_>,
@@ -265,14 +268,14 @@ impl Rule {
         let error = match outcome {
             Ok(::cel::Value::Bool(true)) => return None,
             Ok(_) => {
-                let said = self.message_expression.as_ref().and_then(|program| evaluate(program).ok());
-                let said = said.and_then(|said| match said {
+                let message = self.message_expression.as_ref().and_then(|program| evaluate(program).ok());
+                let message = message.and_then(|message| match message {
                     ::cel::Value::String(text) => Some(text.trim().to_owned()),
                     _ => None,
                 });
-                let said = said.filter(|text| !text.is_empty() && !text.contains('\n'));
-                let said = said.or_else(|| Some(self.message.clone()).filter(|text| !text.is_empty()));
-                let detail = said.unwrap_or_else(|| format!("failed rule: {}", self.source.trim()));
+                let message = message.filter(|text| !text.is_empty() && !text.contains('\n'));
+                let message = message.or_else(|| Some(self.message.clone()).filter(|text| !text.is_empty()));
+                let detail = message.unwrap_or_else(|| format!("failed rule: {}", self.source.trim()));
                 let shown = (!value.is_object() && !value.is_array()).then(|| value.clone());
                 return Some(FieldError {
                     path: format!("{path}{}", self.field_path),
@@ -305,7 +308,7 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-fn present<'v>(object: &'v Value, name: &str) -> Option<&'v Value> {
+fn non_null<'v>(object: &'v Value, name: &str) -> Option<&'v Value> {
     object.get(name).filter(|value| !value.is_null())
 }
 
@@ -316,7 +319,7 @@ pub fn check(
     rule: &Value,
     schema: &Schema,
     path: &FieldPath<'_>,
-    count: Option<u64>,
+    cardinality: Option<u64>,
     costs: &mut Costs,
     errors: &mut FieldErrors,
 ) -> bool {
@@ -330,30 +333,30 @@ pub fn check(
     let compiled = match Program::compile(source, &variables) {
         Ok(program) if matches!(program.result, cel::OutputType::Bool | cel::OutputType::Dyn) => Ok(program),
         Ok(_) => Err("cel expression must evaluate to a bool".to_owned()),
-        Err(why) => Err(why),
+        Err(message) => Err(message),
     };
     let program = match compiled {
         Ok(program) => program,
-        Err(why) => {
-            errors.push(FieldError::invalid(path.child("rule"), shown, why));
+        Err(message) => {
+            errors.push(FieldError::invalid(path.child("rule"), shown, message));
             return false;
         }
     };
-    costs.add(&program, schema, optional, count, ("rule", path.child("rule")), errors);
+    costs.add(&program, schema, optional, cardinality, ("rule", path.child("rule")), errors);
     let expression = text(rule, "messageExpression");
     if !expression.is_empty() {
         let compiled = Program::compile(expression, &variables);
         if let Ok(program) = &compiled {
             let what = ("messageExpression", path.child("messageExpression"));
-            costs.add(program, schema, optional, count, what, errors);
+            costs.add(program, schema, optional, cardinality, what, errors);
         }
-        let why = match compiled {
+        let message = match compiled {
             Ok(program) if matches!(program.result, cel::OutputType::String | cel::OutputType::Dyn) => None,
             Ok(_) => Some("messageExpression must evaluate to a string".to_owned()),
-            Err(why) => Some(format!("messageExpression {why}")),
+            Err(message) => Some(format!("messageExpression {message}")),
         };
-        if let Some(why) = why {
-            errors.push(FieldError::invalid(path.child("messageExpression"), shown, why));
+        if let Some(message) = message {
+            errors.push(FieldError::invalid(path.child("messageExpression"), shown, message));
         }
     }
     program.uses("oldSelf")

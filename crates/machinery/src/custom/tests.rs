@@ -6,17 +6,17 @@ use serde_json::json;
 use super::*;
 
 /// Paths and messages of what is wrong with `spec`, whose schema is given.
-fn wrong(schema: Value, spec: Value, old: Option<Value>) -> Vec<String> {
-    judged(schema, spec, old).0
+fn spec_errors(schema: Value, spec: Value, old: Option<Value>) -> Vec<String> {
+    validate_spec(schema, spec, old).0
 }
 
 /// The same, and the warnings.
-fn judged(schema: Value, spec: Value, old: Option<Value>) -> (Vec<String>, Vec<String>) {
+fn validate_spec(schema: Value, spec: Value, old: Option<Value>) -> (Vec<String>, Vec<String>) {
     let schema = from_crd(&json!({"type": "object", "properties": {"spec": schema}})).unwrap();
     let whole =
         |spec: Value| json!({"apiVersion": "a/v1", "kind": "K", "metadata": {"name": "n"}, "spec": spec});
     let mut warnings = Vec::new();
-    let rules = Rules::of(&schema);
+    let rules = Rules::compile(&schema);
     let found = validate(&whole(spec), old.map(whole).as_ref(), &schema, &rules, &mut warnings);
     (found.iter().map(ToString::to_string).collect(), warnings)
 }
@@ -89,7 +89,7 @@ fn each_keyword_gives_its_own_error() {
         ),
     ];
     for (spec, want) in rows {
-        assert_eq!(wrong(schema.clone(), spec.clone(), None), want, "{spec}");
+        assert_eq!(spec_errors(schema.clone(), spec.clone(), None), want, "{spec}");
     }
 }
 
@@ -150,7 +150,7 @@ fn all_that_is_wrong_is_told_in_order() {
         ),
     ];
     for (schema, spec, want) in rows {
-        assert_eq!(wrong(schema, spec.clone(), None), want, "{spec}");
+        assert_eq!(spec_errors(schema, spec.clone(), None), want, "{spec}");
     }
 }
 
@@ -158,9 +158,9 @@ fn all_that_is_wrong_is_told_in_order() {
 fn combinations_hold_as_they_say() {
     let schema = json!({"type": "object", "properties": {"a": {"type": "integer",
         "anyOf": [{"minimum": 5}, {"maximum": 1}], "not": {"enum": [7]}}}});
-    assert!(wrong(schema.clone(), json!({"a": 6}), None).is_empty());
-    assert_eq!(wrong(schema.clone(), json!({"a": 7}), None).len(), 1);
-    let found = wrong(schema, json!({"a": 3}), None);
+    assert!(spec_errors(schema.clone(), json!({"a": 6}), None).is_empty());
+    assert_eq!(spec_errors(schema.clone(), json!({"a": 7}), None).len(), 1);
+    let found = spec_errors(schema, json!({"a": 3}), None);
     assert!(found[0].contains("must validate at least one schema (anyOf)") && found.len() == 2, "{found:?}");
 }
 
@@ -190,7 +190,7 @@ fn rules_say_what_is_wrong_and_where() {
         (json!({"low": 1, "high": 3, "name": "kit"}), vec![]),
     ];
     for (spec, want) in rows {
-        assert_eq!(wrong(schema.clone(), spec.clone(), None), want, "{spec}");
+        assert_eq!(spec_errors(schema.clone(), spec.clone(), None), want, "{spec}");
     }
 }
 
@@ -202,7 +202,7 @@ fn updates_are_judged_by_what_changes() {
             "x-kubernetes-list-map-keys": ["k"], "items": {"type": "object", "properties": {"k": {"type": "string"},
                 "v": {"type": "integer", "x-kubernetes-validations": [{"rule": "self >= oldSelf"}]}}}}}});
     let old = json!({"owner": "ann", "count": 50, "list": [{"k": "a", "v": 2}]});
-    let on = |new: Value| wrong(schema.clone(), new, Some(old.clone()));
+    let on = |new: Value| spec_errors(schema.clone(), new, Some(old.clone()));
     assert!(on(old.clone()).is_empty(), "what was too much before may stay");
     assert_eq!(on(json!({"owner": "bob"})), ["spec.owner: Invalid value: \"bob\": owner is fixed"]);
     assert_eq!(on(json!({"count": 51})).len(), 1);
@@ -215,7 +215,7 @@ fn updates_are_judged_by_what_changes() {
 fn rules_that_came_later_warn_where_nothing_changes() {
     let schema = json!({"type": "object", "properties": {"n": {"type": "integer"}, "l": {"type": "array",
         "items": {"type": "string", "x-kubernetes-validations": [{"rule": "self == 'ok'"}]}}}});
-    let on = |new: Value| judged(schema.clone(), new, Some(json!({"l": ["bad", "bad"]})));
+    let on = |new: Value| validate_spec(schema.clone(), new, Some(json!({"l": ["bad", "bad"]})));
     let broken = |at: usize| format!("spec.l[{at}]: Invalid value: \"bad\": failed rule: self == 'ok'");
     // A list without keys is kept as a whole or not at all.
     assert_eq!(on(json!({"n": 1, "l": ["bad", "bad"]})), (vec![], vec![broken(0), broken(1)]));
@@ -227,7 +227,7 @@ fn whole_objects_inside_are_checked() {
     let schema = json!({"type": "object", "properties": {"template": {"type": "object",
         "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}}});
     let told = |template: Value| -> Vec<String> {
-        let found = wrong(schema.clone(), json!({"template": template}), None);
+        let found = spec_errors(schema.clone(), json!({"template": template}), None);
         found.iter().map(|error| error.split(" value").next().unwrap_or_default().to_owned()).collect()
     };
     let rows = [
@@ -262,8 +262,8 @@ fn what_is_there_again_is_told_once() {
     let schema = json!({"type": "object", "properties": {"n": {"type": "integer"},
         "set": {"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}}}});
     let thrice = json!({"set": ["a", "a", "b", "a"]});
-    assert_eq!(wrong(schema.clone(), thrice.clone(), None), ["spec.set[1]: Duplicate value: \"a\""]);
-    assert!(wrong(schema, json!({"n": 1, "set": ["b", "b"]}), Some(thrice)).is_empty());
+    assert_eq!(spec_errors(schema.clone(), thrice.clone(), None), ["spec.set[1]: Duplicate value: \"a\""]);
+    assert!(spec_errors(schema, json!({"n": 1, "set": ["b", "b"]}), Some(thrice)).is_empty());
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn defaults_must_fit() {
     let of = |ty: Value, default: Value| -> Vec<String> {
         let schema = schema(ty);
         let schema = schema.field("a").unwrap().schema();
-        let found = validate_default(&default, schema, &Rules::of(schema), &mut Budget::default());
+        let found = validate_default(&default, schema, &Rules::compile(schema), &mut Budget::default());
         found.iter().map(FieldError::body).collect()
     };
     assert_eq!(

@@ -7,14 +7,14 @@ use coracle_api::field::{FieldError, FieldErrors, FieldPath};
 use coracle_api::schema::{Format, ListType, Rules, Schema, Type};
 use serde_json::{Map, Number, Value};
 
-use super::inside::identity;
+use super::inside::item_key;
 use super::patterns::matches;
-use super::{ERRORS_MAX, NOWHERE, formats};
+use super::{ERRORS_MAX, NIL_PATH, formats};
 use crate::decode::exact_integer;
 
 /// Checks a value, unless it is as it was. What is wrong is told in the order in which kube-apiserver
 /// looks; only a wrong number of members ends the look into an object.
-pub(super) fn value(
+pub(super) fn validate(
     value: &Value,
     old: Option<&Value>,
     schema: &Schema,
@@ -24,28 +24,28 @@ pub(super) fn value(
     if old == Some(value) || errors.len() >= ERRORS_MAX {
         return;
     }
-    has_type(value, schema, path, errors);
+    validate_type(value, schema, path, errors);
     let rules = schema.rules.as_deref();
     if let Some(rules) = rules.filter(|_| !value.is_null()) {
-        logic(value, rules, path, errors);
+        validate_junctors(value, rules, path, errors);
     }
     match value {
-        Value::String(text) => self::text(text, schema, path, value, errors),
-        Value::Number(number) => self::number(number, schema, path, value, errors),
-        Value::Array(items) => list(items, old, schema, path, errors),
+        Value::String(text) => self::validate_string(text, schema, path, value, errors),
+        Value::Number(number) => self::validate_number(number, schema, path, value, errors),
+        Value::Array(items) => validate_array(items, old, schema, path, errors),
         _ => {}
     }
     if let Some(rules) = rules {
-        enumerated(value, rules, path, errors);
+        validate_enum(value, rules, path, errors);
     }
     if let Value::Object(members) = value {
-        object(members, old, schema, path, errors);
+        validate_object(members, old, schema, path, errors);
     }
 }
 
 /// Checks the members of an object, then tells which are missing. The metadata of whole objects is for
 /// others to check.
-fn object(
+fn validate_object(
     members: &Map<String, Value>,
     old: Option<&Value>,
     schema: &Schema,
@@ -55,8 +55,8 @@ fn object(
     let rules = schema.rules.as_deref();
     let (count, bound) = (members.len() as u64, |get: fn(&Rules) -> Option<u64>| rules.and_then(get));
     if let Some(min) = bound(|rules| rules.min_properties).filter(|min| count < *min) {
-        let what = format!("should have at least {min} properties");
-        errors.push(told(path, &Value::Object(members.clone()), what));
+        let message = format!("should have at least {min} properties");
+        errors.push(invalid_in_body(path, &Value::Object(members.clone()), message));
         return;
     }
     if let Some(max) = bound(|rules| rules.max_properties).filter(|max| count > *max) {
@@ -67,8 +67,8 @@ fn object(
         if schema.embedded && matches!(name.as_str(), "apiVersion" | "kind" | "metadata") {
             continue;
         }
-        if let Some(of) = schema.child(name) {
-            value(member, old.and_then(|old| old.get(name)), of, &path.child(name), errors);
+        if let Some(child) = schema.child(name) {
+            validate(member, old.and_then(|old| old.get(name)), child, &path.child(name), errors);
         }
     }
     let required = rules.map(|rules| rules.required.as_slice()).unwrap_or_default();
@@ -77,11 +77,11 @@ fn object(
     }
 }
 
-fn told(path: &FieldPath<'_>, value: &Value, what: String) -> FieldError {
-    FieldError::invalid(path, value.clone(), format!("{path} in body {what}"))
+fn invalid_in_body(path: &FieldPath<'_>, value: &Value, message: String) -> FieldError {
+    FieldError::invalid(path, value.clone(), format!("{path} in body {message}"))
 }
 
-fn name_of(value: &Value) -> &'static str {
+fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
@@ -100,23 +100,23 @@ fn integer(number: &Number) -> Option<i64> {
 }
 
 /// Tells when a value has not the type that the schema wants.
-fn has_type(value: &Value, schema: &Schema, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let is = name_of(value);
-    let (wanted, fits) = match schema.ty {
+fn validate_type(value: &Value, schema: &Schema, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let actual = type_name(value);
+    let (expected, fits) = match schema.ty {
         Type::Any | Type::Quantity => return,
         _ if value.is_null() && schema.nullable => return,
-        Type::Object => ("object", is == "object"),
-        Type::Array => ("array", is == "array"),
+        Type::Object => ("object", actual == "object"),
+        Type::Array => ("array", actual == "array"),
         // As for kube-apiserver, a list will do where a text has a format.
-        Type::String => ("string", is == "string" || (is == "array" && has_format(schema))),
-        Type::Integer => ("integer", is == "integer"),
+        Type::String => ("string", actual == "string" || (actual == "array" && has_format(schema))),
+        Type::Integer => ("integer", actual == "integer"),
         Type::Number => ("number", value.is_number()),
-        Type::Boolean => ("boolean", is == "boolean"),
-        Type::IntOrString => ("integer,string", matches!(is, "integer" | "string")),
+        Type::Boolean => ("boolean", actual == "boolean"),
+        Type::IntOrString => ("integer,string", matches!(actual, "integer" | "string")),
     };
     if !fits {
-        let what = format!("{path} in body must be of type {wanted}: {is:?}");
-        errors.push(FieldError::type_invalid(path, is, what));
+        let message = format!("{path} in body must be of type {expected}: {actual:?}");
+        errors.push(FieldError::type_invalid(path, actual, message));
     }
 }
 
@@ -125,7 +125,7 @@ fn has_format(schema: &Schema) -> bool {
 }
 
 /// The value must be one of those listed, if some are.
-fn enumerated(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn validate_enum(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     // 3 and 3.0 are one number.
     let number = value.as_f64();
     let is_it = |one: &Value| one == value || (number.is_some() && one.as_f64() == number);
@@ -135,17 +135,29 @@ fn enumerated(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mut F
     }
 }
 
-fn text(text: &str, schema: &Schema, path: &FieldPath<'_>, value: &Value, errors: &mut FieldErrors) {
+fn validate_string(
+    text: &str,
+    schema: &Schema,
+    path: &FieldPath<'_>,
+    value: &Value,
+    errors: &mut FieldErrors,
+) {
     let Some(rules) = &schema.rules else { return };
     errors.extend(length_or_pattern(text, rules, path, value));
     let wrong = !rules.format.is_empty() && formats::check(&rules.format, text) == Some(false);
     if wrong {
-        let what = format!("{path} in body must be of type {}: {text:?}", rules.format);
-        errors.push(FieldError::type_invalid(path, value.clone(), what));
+        let message = format!("{path} in body must be of type {}: {text:?}", rules.format);
+        errors.push(FieldError::type_invalid(path, value.clone(), message));
     }
 }
 
-fn number(number: &Number, schema: &Schema, path: &FieldPath<'_>, value: &Value, errors: &mut FieldErrors) {
+fn validate_number(
+    number: &Number,
+    schema: &Schema,
+    path: &FieldPath<'_>,
+    value: &Value,
+    errors: &mut FieldErrors,
+) {
     let whole = integer(number);
     let (fits, format) = match schema.format {
         Format::Int32 => (whole.is_some_and(|whole| i32::try_from(whole).is_ok()), "with format int32"),
@@ -154,8 +166,8 @@ fn number(number: &Number, schema: &Schema, path: &FieldPath<'_>, value: &Value,
     };
     let number = number.as_f64().unwrap_or_default();
     if schema.ty == Type::Integer && !fits {
-        let what = format!("Checked value must be of type integer {format} in {path}");
-        errors.push(FieldError::invalid(NOWHERE, "", what));
+        let message = format!("Checked value must be of type integer {format} in {path}");
+        errors.push(FieldError::invalid(NIL_PATH, "", message));
     }
     let Some(rules) = &schema.rules else { return };
     // Floats do not tell large integers apart.
@@ -164,23 +176,23 @@ fn number(number: &Number, schema: &Schema, path: &FieldPath<'_>, value: &Value,
         _ => (number / factor).fract() == 0.0,
     };
     if let Some(factor) = rules.multiple_of.filter(|factor| *factor > 0.0 && !is_multiple(*factor)) {
-        errors.push(told(path, value, format!("should be a multiple of {factor}")));
+        errors.push(invalid_in_body(path, value, format!("should be a multiple of {factor}")));
     }
     match rules.minimum {
         Some(min) if rules.exclusive_minimum && number <= min => {
-            errors.push(told(path, value, format!("should be greater than {min}")));
+            errors.push(invalid_in_body(path, value, format!("should be greater than {min}")));
         }
         Some(min) if number < min => {
-            errors.push(told(path, value, format!("should be greater than or equal to {min}")));
+            errors.push(invalid_in_body(path, value, format!("should be greater than or equal to {min}")));
         }
         _ => {}
     }
     match rules.maximum {
         Some(max) if rules.exclusive_maximum && number >= max => {
-            errors.push(told(path, value, format!("should be less than {max}")));
+            errors.push(invalid_in_body(path, value, format!("should be less than {max}")));
         }
         Some(max) if number > max => {
-            errors.push(told(path, value, format!("should be less than or equal to {max}")));
+            errors.push(invalid_in_body(path, value, format!("should be less than or equal to {max}")));
         }
         _ => {}
     }
@@ -193,23 +205,23 @@ fn length_or_pattern(text: &str, rules: &Rules, path: &FieldPath<'_>, value: &Va
         return Some(FieldError::too_long(path, usize::try_from(max).unwrap_or(usize::MAX)));
     }
     if let Some(min) = rules.min_length.filter(|min| length < *min) {
-        return Some(told(path, value, format!("should be at least {min} chars long")));
+        return Some(invalid_in_body(path, value, format!("should be at least {min} chars long")));
     }
     let misses = !rules.pattern.is_empty() && !matches(&rules.pattern, text);
-    misses.then(|| told(path, value, format!("should match '{}'", rules.pattern)))
+    misses.then(|| invalid_in_body(path, value, format!("should match '{}'", rules.pattern)))
 }
 
-fn list(
+fn validate_array(
     items: &[Value],
     old: Option<&Value>,
     schema: &Schema,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    if let Some(of) = schema.item() {
-        let before = counterparts(items, old, &schema.list_type);
+    if let Some(child) = schema.item() {
+        let before = correlate(items, old, &schema.list_type);
         for (at, (item, old)) in items.iter().zip(before).enumerate() {
-            value(item, old, of, &path.index(at), errors);
+            validate(item, old, child, &path.index(at), errors);
         }
     }
     let Some(rules) = &schema.rules else { return };
@@ -227,14 +239,14 @@ fn list(
 }
 
 /// For each item the one of an older list that is the same: by its keys, where the list has such.
-pub(super) fn counterparts<'v>(
+pub(super) fn correlate<'v>(
     items: &[Value],
     old: Option<&'v Value>,
     list_type: &ListType,
 ) -> Vec<Option<&'v Value>> {
     let before = old.and_then(Value::as_array).filter(|_| matches!(list_type, ListType::Map(_)));
     let Some(before) = before else { return vec![None; items.len()] };
-    let name = |item: &Value| identity(item, list_type).map(|identity| identity.to_string());
+    let name = |item: &Value| item_key(item, list_type).map(|identity| identity.to_string());
     let mut known: HashMap<Option<String>, &Value> = HashMap::new();
     for item in before {
         known.entry(name(item)).or_insert(item);
@@ -244,58 +256,61 @@ pub(super) fn counterparts<'v>(
 
 /// The rules that combine others. Each is told, and then what is wrong with the alternative that comes
 /// nearest.
-fn logic(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let told = |what: String| FieldError::invalid(NOWHERE, "", format!("\"{path}\" must {what}"));
-    let wrong_with = |schema: &Schema| {
+fn validate_junctors(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let invalid = |message: String| FieldError::invalid(NIL_PATH, "", format!("\"{path}\" must {message}"));
+    let errors_for = |schema: &Schema| {
         let mut found = FieldErrors::new();
         // What is as it was counts here, too: an alternative is chosen by all of a value.
-        self::value(value, None, schema, path, &mut found);
+        self::validate(value, None, schema, path, &mut found);
         found
     };
     // The first of those that look at most of the value.
     let nearest = |schemas: &[Schema], found: Vec<FieldErrors>| {
-        let nearest = schemas.iter().zip(found).min_by_key(|(schema, _)| Reverse(seen(value, schema)));
+        let nearest = schemas.iter().zip(found).min_by_key(|(schema, _)| Reverse(coverage(value, schema)));
         nearest.map(|(_, found)| found).unwrap_or_default()
     };
-    let any: Vec<FieldErrors> = rules.any_of.iter().map(wrong_with).collect();
+    let any: Vec<FieldErrors> = rules.any_of.iter().map(errors_for).collect();
     if !any.is_empty() && !any.iter().any(Vec::is_empty) {
-        errors.push(told("validate at least one schema (anyOf)".to_owned()));
+        errors.push(invalid("validate at least one schema (anyOf)".to_owned()));
         errors.extend(nearest(&rules.any_of, any));
     }
-    let one: Vec<FieldErrors> = rules.one_of.iter().map(wrong_with).collect();
+    let one: Vec<FieldErrors> = rules.one_of.iter().map(errors_for).collect();
     match one.iter().filter(|found| found.is_empty()).count() {
         1 => {}
         0 if one.is_empty() => {}
         0 => {
-            errors.push(told("validate one and only one schema (oneOf). Found none valid".to_owned()));
+            errors.push(invalid("validate one and only one schema (oneOf). Found none valid".to_owned()));
             errors.extend(nearest(&rules.one_of, one));
         }
-        count => errors.push(told(format!(
+        count => errors.push(invalid(format!(
             "validate one and only one schema (oneOf). Found {count} valid alternatives"
         ))),
     }
-    let all: Vec<FieldErrors> = rules.all_of.iter().map(wrong_with).collect();
+    let all: Vec<FieldErrors> = rules.all_of.iter().map(errors_for).collect();
     let valid = all.iter().filter(|found| found.is_empty()).count();
     if valid < all.len() {
         let none = if valid == 0 { ". None validated" } else { "" };
         errors.extend(all.into_iter().flatten());
-        errors.push(told(format!("validate all the schemas (allOf){none}")));
+        errors.push(invalid(format!("validate all the schemas (allOf){none}")));
     }
     if let Some(not) = &rules.not
-        && wrong_with(not).is_empty()
+        && errors_for(not).is_empty()
     {
-        errors.push(told("not validate the schema (not)".to_owned()));
+        errors.push(invalid("not validate the schema (not)".to_owned()));
     }
 }
 
 /// How much of a value a schema looks at: the more, the nearer it is to what was meant.
-fn seen(value: &Value, schema: &Schema) -> usize {
+fn coverage(value: &Value, schema: &Schema) -> usize {
     let inside: usize = match value {
         Value::Object(members) => {
-            let known = members.iter().filter_map(|(name, member)| Some(seen(member, schema.child(name)?)));
+            let known =
+                members.iter().filter_map(|(name, member)| Some(coverage(member, schema.child(name)?)));
             known.sum()
         }
-        Value::Array(items) => schema.item().map_or(0, |of| items.iter().map(|item| seen(item, of)).sum()),
+        Value::Array(items) => {
+            schema.item().map_or(0, |child| items.iter().map(|item| coverage(item, child)).sum())
+        }
         _ => 0,
     };
     inside + 1

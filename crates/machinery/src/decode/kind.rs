@@ -26,29 +26,29 @@ const SCHEME: &str = "pkg/api/legacyscheme/scheme.go:30";
 /// Checks that a body is of the kind that the path serves; an absent `apiVersion` or `kind` is
 /// filled in.
 pub fn check_type(value: &mut Value, gvk: &Gvk) -> Result<(), Status> {
-    let wanted = gvk.api_version();
+    let expected = gvk.api_version();
     let (api_version, kind) = (meta::api_version(value), meta::kind(value));
-    if (api_version == wanted || api_version.is_empty()) && (kind == gvk.kind || kind.is_empty()) {
-        meta::set_type(value, &wanted, &gvk.kind);
+    if (api_version == expected || api_version.is_empty()) && (kind == gvk.kind || kind.is_empty()) {
+        meta::set_type(value, &expected, &gvk.kind);
         return Ok(());
     }
-    let api_version = if api_version.is_empty() { wanted.as_str() } else { api_version };
+    let api_version = if api_version.is_empty() { expected.as_str() } else { api_version };
     let kind = if kind.is_empty() { &*gvk.kind } else { kind };
     let version = api_version.rsplit('/').next().unwrap_or_default();
     // Of the kinds that definitions make nothing more is known here.
     let is_known = by_kind(gvk).is_none() || is_registered(api_version, kind);
     if is_known && kind == gvk.kind {
         return Err(Status::bad_request(format!(
-            "the API version in the data ({api_version}) does not match the expected API version ({wanted})"
+            "the API version in the data ({api_version}) does not match the expected API version ({expected})"
         )));
     }
-    let why = if is_known {
+    let reason = if is_known {
         format!("converting ({version}.{kind}) to ({}.{}): unknown conversion", package(gvk), gvk.kind)
     } else {
         format!("no kind {kind:?} is registered for version {api_version:?} in scheme {SCHEME:?}")
     };
     Err(Status::bad_request(format!(
-        "{kind} in version {version:?} cannot be handled as a {}: {why}",
+        "{kind} in version {version:?} cannot be handled as a {}: {reason}",
         gvk.kind
     )))
 }

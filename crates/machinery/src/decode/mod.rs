@@ -20,13 +20,13 @@ use crate::protobuf;
 use parse::DuplicateObject;
 
 pub(crate) use crate::fit::{exact_integer, go_name};
-pub use crate::fit::{prune, whole_numbers};
+pub use crate::fit::{normalize_numbers, prune};
 pub use kind::{check_patched_type, check_type};
 pub use strict::StrictErrors;
 pub(crate) use strict::{Shape, field_errors};
 
 /// Bytes of a body that messages show.
-const SHOWN_BYTES: usize = 30;
+const EXCERPT_BYTES: usize = 30;
 
 /// The form of a request body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,19 +85,19 @@ pub fn object(
         Format::Json => {
             let duplicates =
                 if schema.from_crd { DuplicateObject::Replaced } else { DuplicateObject::Merged };
-            parse::json(bytes, duplicates).map_err(|why| unrecognized(expected, &why, bytes))?
+            parse::json(bytes, duplicates).map_err(|error| unrecognized(expected, &error, bytes))?
         }
-        Format::Yaml => parse::yaml(bytes).map_err(|why| unrecognized(expected, &why, bytes))?,
+        Format::Yaml => parse::yaml(bytes).map_err(|error| unrecognized(expected, &error, bytes))?,
         Format::Protobuf => parse::Parsed { value: from_protobuf(bytes, schema)?, has_duplicates: false },
     };
-    let mut value = object_of(parsed.value).map_err(|why| unrecognized(expected, &why, bytes))?;
-    let refuse = |value: &Value, why: &str| cannot_handle(value, schema, why);
-    let unknown = fit::fit(&mut value, schema).map_err(|why| refuse(&value, &why))?;
+    let mut value = require_object(parsed.value).map_err(|error| unrecognized(expected, &error, bytes))?;
+    let refuse = |value: &Value, error: &str| cannot_handle(value, schema, error);
+    let unknown = fit::fit(&mut value, schema).map_err(|error| refuse(&value, &error))?;
     drop_nulls(&mut value, schema);
     if validation == FieldValidation::Ignore {
         return Ok(Decoded { value, warnings: Vec::new() });
     }
-    let errors = StrictErrors::of_object(bytes, format, schema, parsed.has_duplicates, unknown);
+    let errors = StrictErrors::for_object(bytes, format, schema, parsed.has_duplicates, unknown);
     if validation == FieldValidation::Strict && !errors.is_empty() {
         return Err(refuse(&value, &format!("strict decoding error: {errors}")));
     }
@@ -113,21 +113,21 @@ pub fn options(bytes: &[u8], format: Format, schema: &Schema) -> Result<Value, S
     let parsed = match format {
         Format::Json => {
             let parsed = parse::json(bytes, DuplicateObject::Merged);
-            parsed.map_err(|why| format!("couldn't get version/kind; json parse error: {why}"))?.value
+            parsed.map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?.value
         }
         Format::Yaml => parse::yaml(bytes)?.value,
         Format::Protobuf => {
-            let envelope = protobuf::open(bytes).map_err(|why| why.to_string())?;
-            protobuf::object(&envelope, schema).map_err(|why| why.to_string())?
+            let envelope = protobuf::decode_envelope(bytes).map_err(|error| error.to_string())?;
+            protobuf::decode_object(&envelope, schema).map_err(|error| error.to_string())?
         }
     };
-    let mut value = object_of(parsed)?;
+    let mut value = require_object(parsed)?;
     fit::fit(&mut value, schema)?;
     Ok(value)
 }
 
 /// What a body that is no object stands for, if it stands for one.
-fn object_of(parsed: Value) -> Result<Value, String> {
+fn require_object(parsed: Value) -> Result<Value, String> {
     match parsed {
         Value::Null => Ok(Value::Object(Map::new())),
         value @ Value::Object(_) => Ok(value),
@@ -153,7 +153,7 @@ pub fn patched(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String
 /// # Errors
 /// Why it does not fit, in the words of Go's converter.
 pub fn merged(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
-    restore::restore(value, schema)?;
+    restore::coerce(value, schema)?;
     patched(value, schema)
 }
 
@@ -168,11 +168,11 @@ pub fn merged_into(value: &mut Value, before: &Value, schema: &Schema) -> Result
     let (same, changed): (Map<String, Value>, Map<String, Value>) =
         std::mem::take(members).into_iter().partition(is_same);
     *members = changed;
-    let told = merged(value, schema)?;
+    let warnings = merged(value, schema)?;
     if let Some(members) = value.as_object_mut() {
         members.extend(same);
     }
-    Ok(told)
+    Ok(warnings)
 }
 
 /// Removes what is `null` in a custom resource where its schema allows no such value, unless there is a
@@ -212,21 +212,21 @@ pub fn yaml_document(bytes: &[u8]) -> Result<(Value, StrictErrors), String> {
         return Ok((Value::Null, StrictErrors::default()));
     }
     let parsed = parse::yaml(bytes)?;
-    Ok((parsed.value, StrictErrors::of_yaml(bytes, parsed.has_duplicates)))
+    Ok((parsed.value, StrictErrors::for_yaml(bytes, parsed.has_duplicates)))
 }
 
 /// The value of a protobuf body. Its unknown fields are passed over, as by Kubernetes.
 fn from_protobuf(bytes: &[u8], schema: &Schema) -> Result<Value, Status> {
-    let envelope = protobuf::open(bytes).map_err(|why| {
+    let envelope = protobuf::decode_envelope(bytes).map_err(|error| {
         let of = must_be(schema.short_definition());
         Status::bad_request(format!(
-            "the object provided is unrecognized{of}: {why} ({})",
+            "the object provided is unrecognized{of}: {error} ({})",
             hex_excerpt(bytes)
         ))
     })?;
-    protobuf::object(&envelope, schema).map_err(|why| {
+    protobuf::decode_object(&envelope, schema).map_err(|error| {
         let types = json!({"apiVersion": envelope.api_version, "kind": envelope.kind});
-        cannot_handle(&types, schema, &why.to_string())
+        cannot_handle(&types, schema, &error.to_string())
     })
 }
 
@@ -239,8 +239,8 @@ fn hex_excerpt(bytes: &[u8]) -> String {
     if bytes.is_empty() {
         return "<empty>".to_owned();
     }
-    let start: String = bytes.iter().take(SHOWN_BYTES).map(|byte| format!("{byte:02x}")).collect();
-    if bytes.len() > SHOWN_BYTES { format!("{start} ...") } else { start }
+    let start: String = bytes.iter().take(EXCERPT_BYTES).map(|byte| format!("{byte:02x}")).collect();
+    if bytes.len() > EXCERPT_BYTES { format!("{start} ...") } else { start }
 }
 
 /// The start of a body, for messages.
@@ -248,19 +248,19 @@ fn excerpt(bytes: &[u8]) -> String {
     if bytes.is_empty() {
         return "<empty>".to_owned();
     }
-    let start = String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN_BYTES)]);
-    if bytes.len() > SHOWN_BYTES { format!("{start} ...") } else { start.into_owned() }
+    let start = String::from_utf8_lossy(&bytes[..bytes.len().min(EXCERPT_BYTES)]);
+    if bytes.len() > EXCERPT_BYTES { format!("{start} ...") } else { start.into_owned() }
 }
 
-fn unrecognized(expected: &str, why: &str, bytes: &[u8]) -> Status {
+fn unrecognized(expected: &str, error: &str, bytes: &[u8]) -> Status {
     let of = must_be(expected);
     Status::bad_request(format!(
-        "the object provided is unrecognized{of}: couldn't get version/kind; json parse error: {why} ({})",
+        "the object provided is unrecognized{of}: couldn't get version/kind; json parse error: {error} ({})",
         excerpt(bytes)
     ))
 }
 
-fn cannot_handle(value: &Value, schema: &Schema, why: &str) -> Status {
+fn cannot_handle(value: &Value, schema: &Schema, error: &str) -> Status {
     let mut parts = schema.definition.rsplit('.');
     let (expected, version) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let kind = match meta::kind(value) {
@@ -272,7 +272,7 @@ fn cannot_handle(value: &Value, schema: &Schema, why: &str) -> Status {
         Some(version) => version,
     };
     let expected = if expected.is_empty() { kind } else { expected };
-    Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {expected}: {why}"))
+    Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {expected}: {error}"))
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ struct Seed<'a> {
 
 impl Seed<'_> {
     /// For what lies in this.
-    fn below(&mut self) -> Seed<'_> {
+    fn child(&mut self) -> Seed<'_> {
         Seed { has_duplicates: self.has_duplicates, duplicates: self.duplicates, depth: self.depth + 1 }
     }
 }
@@ -156,7 +156,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut access: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
-        while let Some(item) = access.next_element_seed(self.below())? {
+        while let Some(item) = access.next_element_seed(self.child())? {
             items.push(item);
         }
         Ok(Value::Array(items))
@@ -165,10 +165,10 @@ impl<'de> Visitor<'de> for Seed<'_> {
     fn visit_map<A: MapAccess<'de>>(mut self, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = access.next_key::<String>()? {
-            let value = access.next_value_seed(self.below())?;
+            let value = access.next_value_seed(self.child())?;
             match map.entry(key) {
-                Entry::Vacant(place) => {
-                    place.insert(value);
+                Entry::Vacant(entry) => {
+                    entry.insert(value);
                 }
                 Entry::Occupied(mut first) => {
                     *self.has_duplicates = true;

@@ -7,33 +7,33 @@ use serde_json::{Number, Value};
 
 /// Gives numbers the types of their fields: whole ones lose their fraction, and are cut to 32 bits where
 /// the field has no more. Answers the first value that has no way into its field.
-pub(super) fn restore(value: &mut Value, schema: &Schema) -> Result<(), String> {
+pub(super) fn coerce(value: &mut Value, schema: &Schema) -> Result<(), String> {
     // Most values are texts where texts belong.
     if value.is_string() && schema.ty == Type::String {
         return Ok(());
     }
-    if let Some(why) = refusal(value, schema) {
-        return Err(why);
+    if let Some(error) = conversion_error(value, schema) {
+        return Err(error);
     }
     match value {
         Value::Object(map) => {
             for (name, value) in map.iter_mut() {
                 if let Some(schema) = schema.child(name) {
-                    restore(value, schema)?;
+                    coerce(value, schema)?;
                 }
             }
         }
         Value::Array(items) => {
             if let Some(schema) = schema.item() {
                 for item in items.iter_mut() {
-                    restore(item, schema)?;
+                    coerce(item, schema)?;
                 }
             }
         }
         Value::Number(number)
             if !schema.from_crd && matches!(schema.ty, Type::Integer | Type::IntOrString) =>
         {
-            match whole(number) {
+            match as_integer(number) {
                 Some(number) if schema.format == Format::Int32 => *value = (number as i32).into(),
                 Some(number) => *value = number.into(),
                 None => {}
@@ -45,14 +45,14 @@ pub(super) fn restore(value: &mut Value, schema: &Schema) -> Result<(), String> 
 }
 
 /// The whole number that a number is, if it is one.
-fn whole(number: &Number) -> Option<i64> {
+fn as_integer(number: &Number) -> Option<i64> {
     let float = || number.as_f64().filter(|float| float.fract() == 0.0);
     number.as_i64().or_else(|| float().map(|float| float as i64))
 }
 
 /// Why a value has no way into a field; `None` where it has one, or where the field reads itself from
 /// JSON.
-fn refusal(value: &Value, schema: &Schema) -> Option<String> {
+fn conversion_error(value: &Value, schema: &Schema) -> Option<String> {
     let found = match value {
         Value::Null => return None,
         Value::Bool(_) => "bool",
@@ -80,7 +80,7 @@ fn refusal(value: &Value, schema: &Schema) -> Option<String> {
         Type::Boolean if value.is_boolean() => None,
         Type::Boolean => unrecognized(),
         Type::Integer => match value {
-            Value::Number(number) if whole(number).is_some() => None,
+            Value::Number(number) if as_integer(number).is_some() => None,
             Value::Number(_) => Some(format!("cannot convert {found} to {}", schema.go_type())),
             _ => unrecognized(),
         },
@@ -96,7 +96,7 @@ mod tests {
     fn deployment(spec: Value) -> Result<Value, String> {
         let schema = schema::builtin("io.k8s.api.apps.v1.Deployment").unwrap();
         let mut object = json!({ "spec": spec });
-        restore(&mut object, schema)?;
+        coerce(&mut object, schema)?;
         Ok(object["spec"].take())
     }
 
@@ -126,8 +126,8 @@ mod tests {
             (json!({"selector": {"matchLabels": "x"}}), "cannot restore map from string"),
             (json!({"template": {"spec": {"containers": {}}}}), "cannot restore slice from map"),
         ];
-        for (given, why) in rows {
-            assert_eq!(deployment(given.clone()).unwrap_err(), why, "{given}");
+        for (given, error) in rows {
+            assert_eq!(deployment(given.clone()).unwrap_err(), error, "{given}");
         }
     }
 }

@@ -15,7 +15,7 @@ const VERSION_PRIORITY_MAX: i64 = 1_000;
 pub(super) struct ApiService;
 
 impl Kind for ApiService {
-    fn identify(&self, object: &mut Value) {
+    fn derive_from_identity(&self, object: &mut Value) {
         if has(object, "spec.service") {
             return;
         }
@@ -30,23 +30,23 @@ impl Kind for ApiService {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         let (group, version) = (text(spec, "group"), text(spec, "version"));
-        let (name, wanted) = (text(object, "metadata.name"), format!("{version}.{group}"));
-        if !name.is_empty() && names::path_segment(name).is_empty() && name != wanted {
-            let why = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
-            errors.push(FieldError::invalid("metadata.name", name, why));
+        let (name, expected) = (text(object, "metadata.name"), format!("{version}.{group}"));
+        if !name.is_empty() && names::path_segment(name).is_empty() && name != expected {
+            let detail = format!("must be `spec.version+\".\"+spec.group`: {expected:?}");
+            errors.push(FieldError::invalid("metadata.name", name, detail));
         }
         if group.is_empty() && version != "v1" {
-            let why = "only v1 may have an empty group and it better be legacy kube";
-            errors.push(FieldError::required(path.child("group"), why));
+            let detail = "only v1 may have an empty group and it better be legacy kube";
+            errors.push(FieldError::required(path.child("group"), detail));
         }
         if !group.is_empty() {
-            check::all(group, names::dns1123_subdomain(group), &path.child("group"), errors);
+            check::report_invalid(group, names::dns1123_subdomain(group), &path.child("group"), errors);
         }
-        check::all(version, names::dns1035_label(version), &path.child("version"), errors);
+        check::report_invalid(version, names::dns1035_label(version), &path.child("version"), errors);
         priority(spec, "groupPriorityMinimum", GROUP_PRIORITY_MAX, &path, errors);
         priority(spec, "versionPriority", VERSION_PRIORITY_MAX, &path, errors);
-        let (bundle, is_careless) = (text(spec, "caBundle"), flag(spec, "insecureSkipTLSVerify"));
-        let (at_bundle, at_careless) = (path.child("caBundle"), path.child("insecureSkipTLSVerify"));
+        let (bundle, is_insecure) = (text(spec, "caBundle"), flag(spec, "insecureSkipTLSVerify"));
+        let (at_bundle, at_insecure) = (path.child("caBundle"), path.child("insecureSkipTLSVerify"));
         if !has(spec, "service") {
             if !bundle.is_empty() {
                 let size = format!("{} bytes", STANDARD.decode(bundle).map_or(0, |bytes| bytes.len()));
@@ -56,9 +56,9 @@ impl Kind for ApiService {
                     "local APIServices may not have a caBundle",
                 ));
             }
-            if is_careless {
-                let why = "local APIServices may not have insecureSkipTLSVerify";
-                errors.push(FieldError::invalid(at_careless, true, why));
+            if is_insecure {
+                let detail = "local APIServices may not have insecureSkipTLSVerify";
+                errors.push(FieldError::invalid(at_insecure, true, detail));
             }
             return;
         }
@@ -66,13 +66,13 @@ impl Kind for ApiService {
         check::required(at(spec, "service"), "namespace", &at_service, errors);
         check::required(at(spec, "service"), "name", &at_service, errors);
         if let Some(port) = int(spec, "service.port") {
-            for why in names::port_number(port) {
-                let why = format!("port is not valid: {why}");
-                errors.push(FieldError::invalid(at_service.child("port"), port, why));
+            for detail in names::port_number(port) {
+                let detail = format!("port is not valid: {detail}");
+                errors.push(FieldError::invalid(at_service.child("port"), port, detail));
             }
         }
-        if is_careless && !bundle.is_empty() {
-            errors.push(FieldError::invalid(at_careless, true, "may not be true if caBundle is present"));
+        if is_insecure && !bundle.is_empty() {
+            errors.push(FieldError::invalid(at_insecure, true, "may not be true if caBundle is present"));
         }
     }
 
@@ -105,8 +105,8 @@ impl Kind for ApiService {
 fn priority(spec: &Value, name: &str, max: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let value = int(spec, name).unwrap_or_default();
     if !(1..=max).contains(&value) {
-        let why = format!("must be positive and less than {max}");
-        errors.push(FieldError::invalid(path.child(name), value, why));
+        let detail = format!("must be positive and less than {max}");
+        errors.push(FieldError::invalid(path.child(name), value, detail));
     }
 }
 
@@ -114,7 +114,7 @@ fn priority(spec: &Value, name: &str, max: i64, path: &FieldPath<'_>, errors: &m
 mod tests {
     use super::*;
 
-    fn told(name: &str, spec: Value) -> Vec<String> {
+    fn errors_of(name: &str, spec: Value) -> Vec<String> {
         let mut errors = FieldErrors::new();
         ApiService.validate(&json!({"metadata": {"name": name}, "spec": spec}), &mut errors);
         errors.into_iter().map(|error| error.path).collect()
@@ -124,15 +124,15 @@ mod tests {
     fn a_service_of_the_api_is_named_after_what_it_serves() {
         let good = json!({"group": "g.example", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 10,
             "service": {"namespace": "n", "name": "s"}});
-        assert_eq!(told("v1.g.example", good.clone()), [""; 0]);
-        assert_eq!(told("other", good.clone()), ["metadata.name"]);
+        assert_eq!(errors_of("v1.g.example", good.clone()), [""; 0]);
+        assert_eq!(errors_of("other", good.clone()), ["metadata.name"]);
         let mut far = good;
         far["service"]["port"] = json!(70000);
-        assert_eq!(told("v1.g.example", far), ["spec.service.port"]);
+        assert_eq!(errors_of("v1.g.example", far), ["spec.service.port"]);
         let bad = json!({"version": "V2", "groupPriorityMinimum": 0, "versionPriority": 1001,
             "caBundle": "AAAA", "insecureSkipTLSVerify": true});
         assert_eq!(
-            told("V2.", bad),
+            errors_of("V2.", bad),
             [
                 "spec.group",
                 "spec.version",
@@ -147,10 +147,10 @@ mod tests {
     #[test]
     fn a_local_one_is_available_at_once() {
         let mut object = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}, "spec": {}});
-        ApiService.identify(&mut object);
+        ApiService.derive_from_identity(&mut object);
         assert_eq!(object["status"]["conditions"][0]["lastTransitionTime"], "2026-01-01T00:00:00Z");
         let mut remote = json!({"spec": {"service": {"name": "s"}}});
-        ApiService.identify(&mut remote);
+        ApiService.derive_from_identity(&mut remote);
         assert!(remote.get("status").is_none());
     }
 }

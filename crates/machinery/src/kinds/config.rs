@@ -8,7 +8,7 @@ use crate::view::{at, entries, flag};
 
 /// Bytes that the values of a ConfigMap or Secret may have together.
 pub(super) const DATA_BYTES_MAX: usize = 1024 * 1024;
-const FROZEN: &str = "field is immutable when `immutable` is set";
+const IMMUTABLE_MESSAGE: &str = "field is immutable when `immutable` is set";
 
 /// `core/v1 ConfigMap`.
 pub(super) struct ConfigMap;
@@ -19,10 +19,10 @@ impl Kind for ConfigMap {
         for field in ["data", "binaryData"] {
             let path = FieldPath::new(field);
             for (key, value) in entries(object, field) {
-                check::all(key, names::config_map_key(key), &path.key(key), errors);
+                check::report_invalid(key, names::config_map_key(key), &path.key(key), errors);
                 if field == "data" && at(object, "binaryData").get(key).is_some() {
-                    let why = "duplicate of key present in binaryData";
-                    errors.push(FieldError::invalid(path.key(key), key.as_str(), why));
+                    let detail = "duplicate of key present in binaryData";
+                    errors.push(FieldError::invalid(path.key(key), key.as_str(), detail));
                 }
                 let value = value.as_str().unwrap_or_default();
                 size += if field == "data" { value.len() } else { decoded_bytes(value) };
@@ -35,7 +35,7 @@ impl Kind for ConfigMap {
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        frozen(new, old, &["data", "binaryData"], errors);
+        validate_immutable(new, old, &["data", "binaryData"], errors);
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
@@ -55,16 +55,16 @@ pub(super) fn decoded_bytes(text: &str) -> usize {
 }
 
 /// What is marked immutable may not change, nor lose the mark.
-pub(super) fn frozen(new: &Value, old: &Value, fields: &[&str], errors: &mut FieldErrors) {
+pub(super) fn validate_immutable(new: &Value, old: &Value, fields: &[&str], errors: &mut FieldErrors) {
     if !flag(old, "immutable") {
         return;
     }
     if !flag(new, "immutable") {
-        errors.push(FieldError::forbidden("immutable", FROZEN));
+        errors.push(FieldError::forbidden("immutable", IMMUTABLE_MESSAGE));
     }
     for field in fields {
         if new.get(field) != old.get(field) {
-            errors.push(FieldError::forbidden(field, FROZEN));
+            errors.push(FieldError::forbidden(field, IMMUTABLE_MESSAGE));
         }
     }
 }

@@ -31,13 +31,13 @@ pub(super) fn at_most(
     status: &Value,
     name: &str,
     limit: &str,
-    why: &str,
+    detail: &str,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
     let value = count(status, name);
     if value > count(status, limit) {
-        errors.push(FieldError::invalid(path.child(name), value, why));
+        errors.push(FieldError::invalid(path.child(name), value, detail));
     }
 }
 
@@ -75,15 +75,15 @@ pub(super) fn conditions(conditions: &[Value], path: &FieldPath<'_>, errors: &mu
         if !seen.insert(kind) {
             errors.push(FieldError::duplicate(item.child("type"), kind));
         }
-        check::all(kind, names::qualified_name(kind), &item.child("type"), errors);
+        check::report_invalid(kind, names::qualified_name(kind), &item.child("type"), errors);
         let status = text(condition, "status");
         if !matches!(status, "True" | "False" | "Unknown") {
             let known = ["False", "True", "Unknown"];
             errors.push(FieldError::not_supported(item.child("status"), status, &known));
         }
         if let Some(seen) = int(condition, "observedGeneration").filter(|seen| *seen < 0) {
-            let why = "must be greater than or equal to zero";
-            errors.push(FieldError::invalid(item.child("observedGeneration"), seen, why));
+            let detail = "must be greater than or equal to zero";
+            errors.push(FieldError::invalid(item.child("observedGeneration"), seen, detail));
         }
         if text(condition, "lastTransitionTime").is_empty() {
             errors.push(FieldError::required(item.child("lastTransitionTime"), "must be set"));

@@ -24,18 +24,18 @@ impl Kind for CronJob {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         let schedule = check::required(spec, "schedule", &path, errors);
-        if let (false, Err(why)) = (schedule.is_empty(), Schedule::parse(schedule)) {
-            errors.push(FieldError::invalid(path.child("schedule"), schedule, why));
+        if let (false, Err(detail)) = (schedule.is_empty(), Schedule::parse(schedule)) {
+            errors.push(FieldError::invalid(path.child("schedule"), schedule, detail));
         }
         if schedule.contains("TZ") {
-            let why = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
-            errors.push(FieldError::invalid(path.child("schedule"), schedule, why));
+            let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
+            errors.push(FieldError::invalid(path.child("schedule"), schedule, detail));
         }
         check::not_negative(spec, "startingDeadlineSeconds", &path, errors);
         if has(spec, "timeZone") {
             time_zone(text(spec, "timeZone"), &path.child("timeZone"), errors);
         }
-        check::enumerated(spec, "concurrencyPolicy", &["Allow", "Forbid", "Replace"], &path, errors);
+        check::required_one_of(spec, "concurrencyPolicy", &["Allow", "Forbid", "Replace"], &path, errors);
         let at_template = path.child("jobTemplate");
         job_template(at(spec, "jobTemplate.spec"), &at_template.child("spec"), errors);
         for name in ["successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
@@ -46,8 +46,8 @@ impl Kind for CronJob {
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
         let name = meta::name(object);
         if name.len() > NAME_BYTES_MAX {
-            let why = format!("must be no more than {NAME_BYTES_MAX} characters");
-            errors.push(FieldError::invalid("metadata.name", name, why));
+            let detail = format!("must be no more than {NAME_BYTES_MAX} characters");
+            errors.push(FieldError::invalid("metadata.name", name, detail));
         }
     }
 
@@ -76,8 +76,8 @@ fn time_zone(zone: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         return;
     }
     if zone.eq_ignore_ascii_case("local") {
-        let why = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
-        errors.push(FieldError::invalid(path, zone, why));
+        let detail = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
+        errors.push(FieldError::invalid(path, zone, detail));
     }
     if !is_zone(zone) {
         errors.push(FieldError::invalid(path, zone, format!("unknown time zone {zone}")));
@@ -88,8 +88,8 @@ fn time_zone(zone: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 fn job_template(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     job::validate_spec(spec, path, errors);
     if has(spec, "selector") {
-        let why = "`selector` will be auto-generated";
-        errors.push(FieldError::invalid(path.child("selector"), at(spec, "selector").clone(), why));
+        let detail = "`selector` will be auto-generated";
+        errors.push(FieldError::invalid(path.child("selector"), at(spec, "selector").clone(), detail));
     }
     if flag(spec, "manualSelector") {
         errors.push(FieldError::not_supported(path.child("manualSelector"), true, &["nil", "false"]));

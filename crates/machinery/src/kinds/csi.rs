@@ -77,12 +77,16 @@ impl Kind for CsiDriver {
         }
         let period = int(spec, "nodeAllocatableUpdatePeriodSeconds");
         if let Some(period) = period.filter(|period| *period < UPDATE_PERIOD_MIN_S) {
-            let why = format!("must be greater than or equal to {UPDATE_PERIOD_MIN_S} seconds");
-            errors.push(FieldError::invalid(path.child("nodeAllocatableUpdatePeriodSeconds"), period, why));
+            let detail = format!("must be greater than or equal to {UPDATE_PERIOD_MIN_S} seconds");
+            errors.push(FieldError::invalid(
+                path.child("nodeAllocatableUpdatePeriodSeconds"),
+                period,
+                detail,
+            ));
         }
         if has(spec, IN_SECRETS) && list(spec, "tokenRequests").is_empty() {
-            let why = "may only be set when tokenRequests is configured";
-            errors.push(FieldError::invalid(path.child(IN_SECRETS), at(spec, IN_SECRETS).clone(), why));
+            let detail = "may only be set when tokenRequests is configured";
+            errors.push(FieldError::invalid(path.child(IN_SECRETS), at(spec, IN_SECRETS).clone(), detail));
         }
     }
 
@@ -119,7 +123,7 @@ fn tokens(requests: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
             continue;
         }
         if let Some(seconds) = int(request, "expirationSeconds") {
-            check::token_life(seconds, &item.child("expirationSeconds"), errors);
+            check::token_lifetime(seconds, &item.child("expirationSeconds"), errors);
         }
     }
 }
@@ -136,8 +140,8 @@ impl Kind for CsiNode {
             if id.is_empty() {
                 errors.push(FieldError::required(item.child("nodeID"), ""));
             } else if id.len() > NODE_ID_BYTES_MAX {
-                let why = format!("must be {NODE_ID_BYTES_MAX} characters or less");
-                errors.push(FieldError::invalid(item.child("nodeID"), id, why));
+                let detail = format!("must be {NODE_ID_BYTES_MAX} characters or less");
+                errors.push(FieldError::invalid(item.child("nodeID"), id, detail));
             }
             let at_allocatable = item.child("allocatable");
             check::not_negative(at(driver, "allocatable"), "count", &at_allocatable, errors);
@@ -153,7 +157,7 @@ impl Kind for CsiNode {
             list(new, "spec.drivers").iter().map(|driver| (text(driver, "name"), driver)).collect();
         for before in list(old, "spec.drivers") {
             if let Some(&driver) = drivers.get(text(before, "name"))
-                && fixed(driver).ne(fixed(before))
+                && immutable_fields(driver).ne(immutable_fields(before))
             {
                 errors.push(FieldError::invalid("spec.drivers", driver.clone(), check::IMMUTABLE));
             }
@@ -161,12 +165,12 @@ impl Kind for CsiNode {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_TWICE
+        ValidationStep::AS_CREATE_TWICE
     }
 }
 
 /// What stays of a driver: all but how much its node can allocate.
-fn fixed(driver: &Value) -> impl Iterator<Item = (&String, &Value)> {
+fn immutable_fields(driver: &Value) -> impl Iterator<Item = (&String, &Value)> {
     driver.as_object().into_iter().flatten().filter(|(name, _)| name.as_str() != "allocatable")
 }
 
@@ -179,7 +183,7 @@ fn topology_keys(keys: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors)
         if !seen.insert(key) {
             errors.push(FieldError::duplicate(path, key));
         }
-        check::all(key, names::qualified_name(key), path, errors);
+        check::report_invalid(key, names::qualified_name(key), path, errors);
     }
 }
 
@@ -187,7 +191,12 @@ impl Kind for CsiStorageCapacity {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         selector::validate(at(object, "nodeTopology"), &FieldPath::new("nodeTopology"), errors);
         let class = text(object, "storageClassName");
-        check::all(class, names::dns1123_subdomain(class), &FieldPath::new("storageClassName"), errors);
+        check::report_invalid(
+            class,
+            names::dns1123_subdomain(class),
+            &FieldPath::new("storageClassName"),
+            errors,
+        );
         check::quantity(at(object, "capacity"), &FieldPath::new("capacity"), errors);
     }
 
@@ -198,14 +207,14 @@ impl Kind for CsiStorageCapacity {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_AND_CHANGED
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let chosen = entries(object, "nodeTopology.matchLabels").map(|(key, _)| key.as_str());
+        let label_keys = entries(object, "nodeTopology.matchLabels").map(|(key, _)| key.as_str());
         let more = list(object, "nodeTopology.matchExpressions").iter().map(|one| text(one, "key"));
-        let old = chosen.chain(more).filter_map(|key| Some((key, pod::old_label(key)?)));
-        old.map(|(key, why)| format!("nodeTopology: {key} is {why}")).collect()
+        let old = label_keys.chain(more).filter_map(|key| Some((key, pod::label_deprecation(key)?)));
+        old.map(|(key, detail)| format!("nodeTopology: {key} is {detail}")).collect()
     }
 }
 
@@ -228,12 +237,12 @@ impl Kind for VolumeAttachment {
         let (is_named, is_inline) = (has(source, "persistentVolumeName"), has(source, "inlineVolumeSpec"));
         match (is_named, is_inline) {
             (false, false) => {
-                let why = "must specify one of inlineVolumeSpec and persistentVolumeName";
-                errors.push(FieldError::required(at_source, why));
+                let detail = "must specify one of inlineVolumeSpec and persistentVolumeName";
+                errors.push(FieldError::required(at_source, detail));
             }
             (true, true) => {
-                let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
-                errors.push(FieldError::forbidden(at_source, why));
+                let detail = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
+                errors.push(FieldError::forbidden(at_source, detail));
             }
             (true, false) if volume.is_empty() => {
                 errors.push(FieldError::required(at_volume, "must specify non empty persistentVolumeName"));
@@ -244,25 +253,25 @@ impl Kind for VolumeAttachment {
             }
         }
         let node = text(spec, "nodeName");
-        check::all(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
+        check::report_invalid(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
         if is_named {
-            check::all(volume, names::dns1123_subdomain(volume), &at_volume, errors);
+            check::report_invalid(volume, names::dns1123_subdomain(volume), &at_volume, errors);
         }
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
         let (status, path) = (at(new, "status"), FieldPath::new("status"));
-        let told = entries(status, "attachmentMetadata");
-        let size: usize = told.map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
+        let metadata = entries(status, "attachmentMetadata");
+        let size: usize = metadata.map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
         if size > METADATA_BYTES_MAX {
             errors.push(FieldError::too_long(path.child("attachmentMetadata"), METADATA_BYTES_MAX));
         }
         for name in ["attachError", "detachError"] {
-            let (error, place) = (at(status, name), path.child(name));
+            let (error, at_error) = (at(status, name), path.child(name));
             if text(error, "message").len() > MESSAGE_BYTES_MAX {
-                errors.push(FieldError::too_long(place.child("message"), MESSAGE_BYTES_MAX));
+                errors.push(FieldError::too_long(at_error.child("message"), MESSAGE_BYTES_MAX));
             }
-            check::not_negative(error, "errorCode", &place, errors);
+            check::not_negative(error, "errorCode", &at_error, errors);
         }
     }
 
@@ -282,8 +291,8 @@ impl Kind for VolumeAttachment {
 /// The rules of a volume that only its attachment tells of: no more than where a driver finds it.
 fn inline_volume(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["claimRef", "capacity"].into_iter().filter(|name| has(volume, name)) {
-        let why = "may not be specified in the context of inline volumes";
-        errors.push(FieldError::forbidden(path.child(name), why));
+        let detail = "may not be specified in the context of inline volumes";
+        errors.push(FieldError::forbidden(path.child(name), detail));
     }
     let at_csi = path.child("csi");
     if !has(volume, "csi") {
@@ -291,7 +300,7 @@ fn inline_volume(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
     }
     persistentvolumeclaim::access_modes(volume, path, errors);
     if has(volume, "csi") {
-        pod::source("csi", volume, path, errors);
+        pod::volume_source("csi", volume, path, errors);
         check::required(at(volume, "csi"), "volumeHandle", &at_csi, errors);
     } else {
         errors.push(FieldError::required(path, "must specify a volume type"));

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use coracle_api::csr::envelope;
+use coracle_api::csr::decode_pem;
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 use x509_parser::certification_request::X509CertificationRequest;
@@ -14,7 +14,7 @@ use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 
 use super::{Kind, ValidationStep, check, naming};
-use crate::view::{at, int, keep, list, list_mut, text};
+use crate::view::{at, int, list, list_mut, restore_field, text};
 
 /// The shortest lifetime that may be asked for.
 const LIFETIME_MIN_S: i64 = 600;
@@ -56,13 +56,13 @@ pub(super) struct CertificateSigningRequest;
 
 impl Kind for CertificateSigningRequest {
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        keep(new, old, "spec");
+        restore_field(new, old, "spec");
     }
 
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
         for decision in DECISIONS {
-            let before: Vec<Value> = of_type(old, decision).cloned().collect();
-            if before.len() != of_type(new, decision).count() {
+            let before: Vec<Value> = conditions_of_type(old, decision).cloned().collect();
+            if before.len() != conditions_of_type(new, decision).count() {
                 continue;
             }
             let now = list_mut(new, "status.conditions").iter_mut().filter(|c| text(c, "type") == decision);
@@ -74,20 +74,21 @@ impl Kind for CertificateSigningRequest {
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-        if let Err(why) = request(text(spec, "request")) {
-            errors.push(FieldError::invalid(path.child("request"), at(spec, "request").clone(), why));
+        if let Err(detail) = verify_request(text(spec, "request")) {
+            errors.push(FieldError::invalid(path.child("request"), at(spec, "request").clone(), detail));
         }
         usages(list(spec, "usages"), &path.child("usages"), errors);
         let signer = text(spec, "signerName");
         if signer == LEGACY_SIGNER {
-            let why = "the legacy signerName is not allowed via this API version";
-            errors.push(FieldError::invalid(path.child("signerName"), signer, why));
+            let detail = "the legacy signerName is not allowed via this API version";
+            errors.push(FieldError::invalid(path.child("signerName"), signer, detail));
         } else {
             naming::signer(signer, &path.child("signerName"), errors);
         }
         if let Some(seconds) = int(spec, "expirationSeconds").filter(|s| *s < LIFETIME_MIN_S) {
-            let why = format!("may not specify a duration less than {LIFETIME_MIN_S} seconds (10 minutes)");
-            errors.push(FieldError::invalid(path.child("expirationSeconds"), seconds, why));
+            let detail =
+                format!("may not specify a duration less than {LIFETIME_MIN_S} seconds (10 minutes)");
+            errors.push(FieldError::invalid(path.child("expirationSeconds"), seconds, detail));
         }
     }
 
@@ -96,14 +97,14 @@ impl Kind for CertificateSigningRequest {
         let path = FieldPath::new("status");
         let at_certificate = path.child("certificate");
         let (certificate, before) = (text(new, "status.certificate"), text(old, "status.certificate"));
-        if let Err(why) = certificates(certificate) {
-            errors.push(FieldError::invalid(at_certificate, "<certificate data>", why));
+        if let Err(detail) = check_certificates(certificate) {
+            errors.push(FieldError::invalid(at_certificate, "<certificate data>", detail));
         }
         none_removed(new, old, errors);
-        decisions_kept(new, old, errors);
+        decisions_unchanged(new, old, errors);
         if certificate != before && !before.is_empty() {
-            let why = "updates may not modify existing certificate content";
-            errors.push(FieldError::forbidden(at_certificate, why));
+            let detail = "updates may not modify existing certificate content";
+            errors.push(FieldError::forbidden(at_certificate, detail));
         }
     }
 
@@ -124,7 +125,7 @@ impl Kind for CertificateSigningRequest {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_AND_CHANGED
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 }
 
@@ -138,8 +139,8 @@ pub fn validate_approval(new: &Value, old: &Value) -> FieldErrors {
 }
 
 /// A request must be one, signed with its own key.
-fn request(encoded: &str) -> Result<(), String> {
-    let pem = envelope(encoded)?;
+fn verify_request(encoded: &str) -> Result<(), String> {
+    let pem = decode_pem(encoded)?;
     let (rest, request) = X509CertificationRequest::from_der(&pem.contents).map_err(|e| e.to_string())?;
     if !rest.is_empty() {
         return Err("asn1: syntax error: trailing data".to_owned());
@@ -147,12 +148,12 @@ fn request(encoded: &str) -> Result<(), String> {
     match request.verify_signature() {
         // A key that cannot be checked here may still be one that the signer knows.
         Ok(()) | Err(X509Error::SignatureUnsupportedAlgorithm) => Ok(()),
-        Err(why) => Err(why.to_string()),
+        Err(detail) => Err(detail.to_string()),
     }
 }
 
 /// What a signer left must be certificates and nothing else; nothing at all is fine.
-fn certificates(encoded: &str) -> Result<(), String> {
+fn check_certificates(encoded: &str) -> Result<(), String> {
     if encoded.is_empty() {
         return Ok(());
     }
@@ -188,7 +189,7 @@ fn usages(usages: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-fn of_type<'a>(request: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a Value> {
+fn conditions_of_type<'a>(request: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a Value> {
     list(request, "status.conditions").iter().filter(move |condition| text(condition, "type") == kind)
 }
 
@@ -203,15 +204,15 @@ fn conditions(request: &Value, errors: &mut FieldErrors) {
             errors.push(FieldError::required(item.child("type"), ""));
         }
         let known: &[&str] = if FINAL.contains(&kind) { &["True"] } else { &["False", "True", "Unknown"] };
-        check::enumerated(condition, "status", known, &item, errors);
+        check::required_one_of(condition, "status", known, &item, errors);
         let other = match kind {
             "Approved" => "Denied",
             "Denied" => "Approved",
             _ => "",
         };
         if !other.is_empty() && seen.contains(other) {
-            let why = "Approved and Denied conditions are mutually exclusive";
-            errors.push(FieldError::invalid(path, "Denied", why));
+            let detail = "Approved and Denied conditions are mutually exclusive";
+            errors.push(FieldError::invalid(path, "Denied", detail));
         }
         if !seen.insert(kind) {
             errors.push(FieldError::duplicate(item.child("type"), kind));
@@ -221,26 +222,26 @@ fn conditions(request: &Value, errors: &mut FieldErrors) {
 
 fn none_removed(new: &Value, old: &Value, errors: &mut FieldErrors) {
     for kind in FINAL {
-        if of_type(new, kind).count() < of_type(old, kind).count() {
-            let why = format!("updates may not remove a condition of type {kind:?}");
-            errors.push(FieldError::forbidden("status.conditions", why));
+        if conditions_of_type(new, kind).count() < conditions_of_type(old, kind).count() {
+            let detail = format!("updates may not remove a condition of type {kind:?}");
+            errors.push(FieldError::forbidden("status.conditions", detail));
         }
     }
 }
 
 /// A write of the status may neither add decisions nor change them.
-fn decisions_kept(new: &Value, old: &Value, errors: &mut FieldErrors) {
+fn decisions_unchanged(new: &Value, old: &Value, errors: &mut FieldErrors) {
     for kind in DECISIONS {
-        let (now, before) = (of_type(new, kind).count(), of_type(old, kind).count());
+        let (now, before) = (conditions_of_type(new, kind).count(), conditions_of_type(old, kind).count());
         let verb = if now > before {
             "add"
-        } else if now == before && !of_type(new, kind).eq(of_type(old, kind)) {
+        } else if now == before && !conditions_of_type(new, kind).eq(conditions_of_type(old, kind)) {
             "modify"
         } else {
             continue;
         };
-        let why = format!("updates may not {verb} a condition of type {kind:?}");
-        errors.push(FieldError::forbidden("status.conditions", why));
+        let detail = format!("updates may not {verb} a condition of type {kind:?}");
+        errors.push(FieldError::forbidden("status.conditions", detail));
     }
 }
 
@@ -301,6 +302,6 @@ mod tests {
         let mut new = with(json!([{"type": "Approved", "status": "True"}]));
         CertificateSigningRequest.prepare_status_update(&mut new, &old);
         assert_eq!(new, old);
-        assert!(certificates("aGVsbG8=").is_err() && certificates("").is_ok());
+        assert!(check_certificates("aGVsbG8=").is_err() && check_certificates("").is_ok());
     }
 }

@@ -34,7 +34,7 @@ impl Kind for CustomResourceDefinition {
             && let Some(names) = object_mut(object, "spec.names")
         {
             for (name, default) in [("singular", kind.to_lowercase()), ("listKind", format!("{kind}List"))] {
-                if names.get(name).is_none_or(|own| own.is_null() || own == "") {
+                if names.get(name).is_none_or(|crd_names| crd_names.is_null() || crd_names == "") {
                     names.insert(name.to_owned(), default.into());
                 }
             }
@@ -47,7 +47,7 @@ impl Kind for CustomResourceDefinition {
             }
         }
         if has(object, "status") && list(object, "status.storedVersions").is_empty() {
-            note_storage_version(object);
+            record_storage_version(object);
         }
     }
 
@@ -57,17 +57,17 @@ impl Kind for CustomResourceDefinition {
         if let Some(object) = object.as_object_mut() {
             object.insert("status".to_owned(), status);
         }
-        note_storage_version(object);
+        record_storage_version(object);
     }
 
     fn prepare_update(&self, new: &mut Value, _old: &Value) {
-        note_storage_version(new);
+        record_storage_version(new);
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        own_name(object, errors);
+        metadata_name(object, errors);
         spec(object, None, errors);
-        rest(object, None, errors);
+        remaining_fields(object, None, errors);
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
@@ -78,7 +78,7 @@ impl Kind for CustomResourceDefinition {
         }
         check::immutable(new, old, "spec.group", errors);
         check::immutable(new, old, "spec.names.plural", errors);
-        rest(new, Some(old), errors);
+        remaining_fields(new, Some(old), errors);
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
@@ -98,8 +98,8 @@ impl Kind for CustomResourceDefinition {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old)
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -123,7 +123,7 @@ fn is_established(definition: &Value) -> bool {
 }
 
 /// Counts the version that objects are stored in among those that there may be stored objects of.
-fn note_storage_version(definition: &mut Value) {
+fn record_storage_version(definition: &mut Value) {
     let storage = versions(definition).iter().find(|version| flag(version, "storage"));
     let Some(name) = storage.map(|version| at(version, "name").clone()) else { return };
     let Some(status) = object_mut(definition, "status") else { return };
@@ -134,16 +134,16 @@ fn note_storage_version(definition: &mut Value) {
 }
 
 /// A definition is called by what it defines.
-fn own_name(object: &Value, errors: &mut FieldErrors) {
+fn metadata_name(object: &Value, errors: &mut FieldErrors) {
     const NAMES: [&str; 2] = ["metadata.generateName", "metadata.name"];
-    let wanted = format!("{}.{}", text(object, "spec.names.plural"), text(object, "spec.group"));
+    let expected = format!("{}.{}", text(object, "spec.names.plural"), text(object, "spec.group"));
     for (i, path) in NAMES.into_iter().enumerate() {
         let name = text(object, path);
-        if !name.is_empty() && name != wanted {
+        if !name.is_empty() && name != expected {
             // Told with what else is wrong with the name, before the rest of the metadata.
-            let place = errors.iter().take_while(|error| NAMES[..=i].contains(&error.path.as_str())).count();
-            let why = "must be spec.names.plural+\".\"+spec.group";
-            errors.insert(place, FieldError::invalid(path, name, why));
+            let index = errors.iter().take_while(|error| NAMES[..=i].contains(&error.path.as_str())).count();
+            let detail = "must be spec.names.plural+\".\"+spec.group";
+            errors.insert(index, FieldError::invalid(path, name, detail));
         }
     }
 }
@@ -152,15 +152,15 @@ fn own_name(object: &Value, errors: &mut FieldErrors) {
 fn spec(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     let (spec, path) = (at(definition, "spec"), FieldPath::new("spec"));
     let (group, at_group) = (text(spec, "group"), path.child("group"));
-    let wrong = names::dns1123_subdomain(group);
+    let messages = names::dns1123_subdomain(group);
     if group.is_empty() {
         errors.push(FieldError::required(at_group, ""));
-    } else if !wrong.is_empty() {
-        errors.push(FieldError::invalid(at_group, group, wrong.join(",")));
+    } else if !messages.is_empty() {
+        errors.push(FieldError::invalid(at_group, group, messages.join(",")));
     } else if !group.contains('.') {
         errors.push(FieldError::invalid(at_group, group, "should be a domain with at least one dot"));
     }
-    check::enumerated(spec, "scope", &["Cluster", "Namespaced"], &path, errors);
+    check::required_one_of(spec, "scope", &["Cluster", "Namespaced"], &path, errors);
     let versions = Versions::new(definition, old);
     versions.validate_each(&path, errors);
     let (names, at_names) = (at(spec, "names"), path.child("names"));
@@ -171,44 +171,48 @@ fn spec(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     versions.validate_common(&path, errors);
     let (at_conversion, strategy) = (path.child("conversion"), text(spec, "conversion.strategy"));
     if flag(spec, "preserveUnknownFields") && !matches!(strategy, "" | "None") {
-        let why = "must be None if spec.preserveUnknownFields is true";
-        errors.push(FieldError::invalid(at_conversion.child("strategy"), strategy, why));
+        let detail = "must be None if spec.preserveUnknownFields is true";
+        errors.push(FieldError::invalid(at_conversion.child("strategy"), strategy, detail));
     }
     conversion::validate(definition, old, &at_conversion, errors);
 }
 
 /// Validates names, which may be missing.
-fn all_names(own: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn all_names(crd_names: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["plural", "singular", "kind", "listKind"] {
-        let value = text(own, name);
+        let value = text(crd_names, name);
         let is_mixed = matches!(name, "kind" | "listKind");
-        let wrong = names::dns1035_label(&if is_mixed { value.to_lowercase() } else { value.to_owned() });
-        if !value.is_empty() && !wrong.is_empty() {
-            let but = if is_mixed { "may have mixed case, but should otherwise match: " } else { "" };
-            errors.push(FieldError::invalid(path.child(name), value, format!("{but}{}", wrong.join(","))));
+        let messages = names::dns1035_label(&if is_mixed { value.to_lowercase() } else { value.to_owned() });
+        if !value.is_empty() && !messages.is_empty() {
+            let prefix = if is_mixed { "may have mixed case, but should otherwise match: " } else { "" };
+            errors.push(FieldError::invalid(
+                path.child(name),
+                value,
+                format!("{prefix}{}", messages.join(",")),
+            ));
         }
     }
-    labels(own, "shortNames", path, errors);
-    let (kind, list_kind) = (text(own, "kind"), text(own, "listKind"));
+    labels(crd_names, "shortNames", path, errors);
+    let (kind, list_kind) = (text(crd_names, "kind"), text(crd_names, "listKind"));
     if !kind.is_empty() && kind == list_kind {
-        let why = "kind and listKind may not be the same";
-        errors.push(FieldError::invalid(path.child("listKind"), list_kind, why));
+        let detail = "kind and listKind may not be the same";
+        errors.push(FieldError::invalid(path.child("listKind"), list_kind, detail));
     }
-    labels(own, "categories", path, errors);
+    labels(crd_names, "categories", path, errors);
 }
 
-fn labels(own: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn labels(crd_names: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_list = path.child(name);
-    for (i, value) in list(own, name).iter().enumerate() {
+    for (i, value) in list(crd_names, name).iter().enumerate() {
         label(value.as_str().unwrap_or_default(), &at_list.index(i), errors);
     }
 }
 
 /// What is wrong with a label, as one error.
 fn label(value: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let wrong = names::dns1035_label(value);
-    if !wrong.is_empty() {
-        errors.push(FieldError::invalid(path, value, wrong.join(",")));
+    let messages = names::dns1035_label(value);
+    if !messages.is_empty() {
+        errors.push(FieldError::invalid(path, value, messages.join(",")));
     }
 }
 
@@ -218,14 +222,14 @@ fn accepted_names(definition: &Value, errors: &mut FieldErrors) {
 }
 
 /// Validates what follows the spec; `old` is the stored definition.
-fn rest(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
+fn remaining_fields(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     accepted_names(definition, errors);
     stored_versions(definition, errors);
     approval::validate(definition, old, errors);
-    let is_careless = |definition: &Value| flag(definition, "spec.preserveUnknownFields");
-    if is_careless(definition) && !old.is_some_and(is_careless) {
-        let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        errors.push(FieldError::invalid("spec.preserveUnknownFields", true, why));
+    let preserves_unknown = |definition: &Value| flag(definition, "spec.preserveUnknownFields");
+    if preserves_unknown(definition) && !old.is_some_and(preserves_unknown) {
+        let detail = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
+        errors.push(FieldError::invalid("spec.preserveUnknownFields", true, detail));
     }
 }
 
@@ -244,17 +248,17 @@ fn stored_versions(definition: &Value, errors: &mut FieldErrors) {
         let name = text(version, "name");
         // A second version of a name finds it gone.
         if left.remove(name).is_none() && flag(version, "storage") {
-            let why = format!("must have the storage version {name}");
-            errors.push(FieldError::invalid(PATH, version.clone(), why));
+            let detail = format!("must have the storage version {name}");
+            errors.push(FieldError::invalid(PATH, version.clone(), detail));
         }
     }
     for (name, i) in left {
-        let why = format!(
+        let detail = format!(
             "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions \
              until a storage migration ensures no data remains persisted in {name} and removes {name} from \
              status.storedVersions"
         );
-        errors.push(FieldError::invalid(format!("{PATH}[{i}]"), name, why));
+        errors.push(FieldError::invalid(format!("{PATH}[{i}]"), name, detail));
     }
 }
 

@@ -59,13 +59,13 @@ impl Kind for DaemonSet {
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-        let (chosen, at_selector) = (at(spec, "selector"), path.child("selector"));
-        selector::validate(chosen, &at_selector, errors);
-        selector::chooses(spec, &path, errors);
-        if !chosen.is_null() {
-            selector::not_empty(chosen, "daemonset", &at_selector, errors);
+        let (label_selector, at_selector) = (at(spec, "selector"), path.child("selector"));
+        selector::validate(label_selector, &at_selector, errors);
+        selector::matches_template(spec, &path, errors);
+        if !label_selector.is_null() {
+            selector::not_empty(label_selector, "daemonset", &at_selector, errors);
         }
-        template::validate_restarted(at(spec, "template"), "DaemonSet", &path.child("template"), errors);
+        template::validate_long_running(at(spec, "template"), "DaemonSet", &path.child("template"), errors);
         check::not_negative(spec, "minReadySeconds", &path, errors);
         strategy(at(spec, "updateStrategy"), &path.child("updateStrategy"), errors);
         check::not_negative(spec, "revisionHistoryLimit", &path, errors);
@@ -105,17 +105,18 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match text(strategy, "type") {
         "OnDelete" => {}
         "RollingUpdate" => {
-            let (rolling, place) = (at(strategy, "rollingUpdate"), path.child("rollingUpdate"));
+            let (rolling, at_rolling) = (at(strategy, "rollingUpdate"), path.child("rollingUpdate"));
             let (surge, unavailable) = (at(rolling, "maxSurge"), at(rolling, "maxUnavailable"));
-            let (at_surge, at_unavailable) = (place.child("maxSurge"), place.child("maxUnavailable"));
+            let (at_surge, at_unavailable) =
+                (at_rolling.child("maxSurge"), at_rolling.child("maxUnavailable"));
             check::count_or_percent(unavailable, &at_unavailable, errors);
             check::count_or_percent(surge, &at_surge, errors);
-            deployment::at_most_all(unavailable, &at_unavailable, errors);
-            deployment::at_most_all(surge, &at_surge, errors);
-            match (check::share(unavailable) == 0, check::share(surge) == 0) {
+            deployment::at_most_100_percent(unavailable, &at_unavailable, errors);
+            deployment::at_most_100_percent(surge, &at_surge, errors);
+            match (check::int_or_percent(unavailable) == 0, check::int_or_percent(surge) == 0) {
                 (false, false) => {
-                    let why = "may not be set when maxUnavailable is non-zero";
-                    errors.push(FieldError::invalid(at_surge, surge.clone(), why));
+                    let detail = "may not be set when maxUnavailable is non-zero";
+                    errors.push(FieldError::invalid(at_surge, surge.clone(), detail));
                 }
                 (true, true) => {
                     errors.push(FieldError::required(at_unavailable, "cannot be 0 when maxSurge is 0"));

@@ -4,7 +4,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
 use serde_json::{Value, json};
 
 use super::{Kind, check, counts, selector, template};
-use crate::view::{at, has, int, keep, object_mut, set_default, text};
+use crate::view::{at, has, int, object_mut, restore_field, set_default, text};
 
 /// `apps/v1 Deployment`.
 pub(super) struct Deployment;
@@ -41,7 +41,7 @@ impl Kind for Deployment {
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
         // The controller notes the revision in an annotation; labels are the user's.
         if let Some(metadata) = new.get_mut("metadata") {
-            keep(metadata, at(old, "metadata"), "labels");
+            restore_field(metadata, at(old, "metadata"), "labels");
         }
     }
 
@@ -50,7 +50,7 @@ impl Kind for Deployment {
         check::not_negative(spec, "replicas", &path, errors);
         if selector::workload(spec, "deployment", "invalid label selector", &path, errors) {
             let template = at(spec, "template");
-            template::validate_restarted(template, "ReplicaSet", &path.child("template"), errors);
+            template::validate_long_running(template, "ReplicaSet", &path.child("template"), errors);
         }
         strategy(at(spec, "strategy"), &path.child("strategy"), errors);
         for name in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
@@ -58,8 +58,8 @@ impl Kind for Deployment {
         }
         let ready = int(spec, "minReadySeconds").unwrap_or_default();
         if let Some(deadline) = int(spec, "progressDeadlineSeconds").filter(|d| *d <= ready) {
-            let why = "must be greater than minReadySeconds";
-            errors.push(FieldError::invalid(path.child("progressDeadlineSeconds"), deadline, why));
+            let detail = "must be greater than minReadySeconds";
+            errors.push(FieldError::invalid(path.child("progressDeadlineSeconds"), deadline, detail));
         }
     }
 
@@ -72,8 +72,8 @@ impl Kind for Deployment {
         counts::not_negative(status, &COUNTS, &path, errors);
         let parts = ["updatedReplicas", "readyReplicas", "availableReplicas"];
         counts::within_replicas(status, &parts, &path, errors);
-        let why = "cannot be greater than readyReplicas";
-        counts::at_most(status, "availableReplicas", "readyReplicas", why, &path, errors);
+        let detail = "cannot be greater than readyReplicas";
+        counts::at_most(status, "availableReplicas", "readyReplicas", detail, &path, errors);
         counts::not_decremented(new, old, "collisionCount", errors);
     }
 
@@ -93,7 +93,7 @@ impl Kind for Deployment {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
         // Annotations count too: the controller copies them to its ReplicaSets.
         new.get("spec") != old.get("spec") || meta::annotations(new) != meta::annotations(old)
     }
@@ -103,8 +103,8 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match text(strategy, "type") {
         "Recreate" => {
             if has(strategy, "rollingUpdate") {
-                let why = "may not be specified when strategy `type` is 'Recreate'";
-                errors.push(FieldError::forbidden(path.child("rollingUpdate"), why));
+                let detail = "may not be specified when strategy `type` is 'Recreate'";
+                errors.push(FieldError::forbidden(path.child("rollingUpdate"), detail));
             }
         }
         "RollingUpdate" => {
@@ -112,11 +112,11 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             let (surge, unavailable) = (at(rolling, "maxSurge"), at(rolling, "maxUnavailable"));
             check::count_or_percent(unavailable, &path.child("maxUnavailable"), errors);
             check::count_or_percent(surge, &path.child("maxSurge"), errors);
-            if check::share(surge) == 0 && check::share(unavailable) == 0 {
-                let why = "may not be 0 when `maxSurge` is 0";
-                errors.push(FieldError::invalid(path.child("maxUnavailable"), unavailable.clone(), why));
+            if check::int_or_percent(surge) == 0 && check::int_or_percent(unavailable) == 0 {
+                let detail = "may not be 0 when `maxSurge` is 0";
+                errors.push(FieldError::invalid(path.child("maxUnavailable"), unavailable.clone(), detail));
             }
-            at_most_all(unavailable, &path.child("maxUnavailable"), errors);
+            at_most_100_percent(unavailable, &path.child("maxUnavailable"), errors);
         }
         kind => {
             let shown = json!({"Type": kind, "RollingUpdate": at(strategy, "rollingUpdate")});
@@ -126,9 +126,9 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// A percentage may not be more than 100%.
-pub(super) fn at_most_all(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let share = value.as_str().and_then(|s| s.strip_suffix('%')).and_then(|s| s.parse::<u64>().ok());
-    if share.is_some_and(|s| s > 100) {
+pub(super) fn at_most_100_percent(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let percent = value.as_str().and_then(|s| s.strip_suffix('%')).and_then(|s| s.parse::<u64>().ok());
+    if percent.is_some_and(|s| s > 100) {
         errors.push(FieldError::invalid(path, value.clone(), "must not be greater than 100%"));
     }
 }

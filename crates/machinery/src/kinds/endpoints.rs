@@ -49,14 +49,14 @@ fn subsets(object: &Value, errors: &mut FieldErrors) {
 
 fn subset_address(address: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let ip = text(address, "ip");
-    check::all(ip, names::ip(ip), &path.child("ip"), errors);
+    check::report_invalid(ip, names::ip(ip), &path.child("ip"), errors);
     let hostname = text(address, "hostname");
     if !hostname.is_empty() {
-        check::all(hostname, names::dns1123_label(hostname), &path.child("hostname"), errors);
+        check::report_invalid(hostname, names::dns1123_label(hostname), &path.child("hostname"), errors);
     }
     if has(address, "nodeName") {
         let node = text(address, "nodeName");
-        check::all(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
+        check::report_invalid(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
     }
     check::endpoint_ip(ip, address, &path.child("ip"), errors);
 }
@@ -64,15 +64,15 @@ fn subset_address(address: &Value, path: &FieldPath<'_>, errors: &mut FieldError
 fn subset_port(port: &Value, must_be_named: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let name = text(port, "name");
     if !name.is_empty() {
-        check::all(name, names::dns1123_label(name), &path.child("name"), errors);
+        check::report_invalid(name, names::dns1123_label(name), &path.child("name"), errors);
     } else if must_be_named {
         errors.push(FieldError::required(path.child("name"), ""));
     }
     check::port(int(port, "port").unwrap_or_default(), &path.child("port"), errors);
-    check::enumerated(port, "protocol", &["SCTP", "TCP", "UDP"], path, errors);
+    check::required_one_of(port, "protocol", &["SCTP", "TCP", "UDP"], path, errors);
     if has(port, "appProtocol") {
         let protocol = text(port, "appProtocol");
-        check::all(protocol, names::qualified_name(protocol), &path.child("appProtocol"), errors);
+        check::report_invalid(protocol, names::qualified_name(protocol), &path.child("appProtocol"), errors);
     }
 }
 

@@ -39,12 +39,12 @@ impl Kind for EndpointSlice {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        form(object, errors);
+        address_type_and_ports(object, errors);
         endpoints(object, errors);
     }
 
     fn validate_changed(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        form(new, errors);
+        address_type_and_ports(new, errors);
         if at(new, "endpoints") != at(old, "endpoints") {
             endpoints(new, errors);
         }
@@ -70,8 +70,8 @@ impl Kind for EndpointSlice {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old) || meta::labels(new) != meta::labels(old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old) || meta::labels(new) != meta::labels(old)
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
@@ -80,7 +80,7 @@ impl Kind for EndpointSlice {
 }
 
 /// The rules of what all endpoints of a slice have in common.
-fn form(object: &Value, errors: &mut FieldErrors) {
+fn address_type_and_ports(object: &Value, errors: &mut FieldErrors) {
     let family = text(object, "addressType");
     if family.is_empty() {
         errors.push(FieldError::required("addressType", ""));
@@ -114,7 +114,7 @@ fn endpoint(endpoint: &Value, family: &str, path: &FieldPath<'_>, errors: &mut F
     }
     if has(endpoint, "nodeName") {
         let node = text(endpoint, "nodeName");
-        check::all(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
+        check::report_invalid(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
     }
     let at_topology = path.child("deprecatedTopology");
     let topology = map(endpoint, "deprecatedTopology").map_or(0, serde_json::Map::len);
@@ -124,7 +124,7 @@ fn endpoint(endpoint: &Value, family: &str, path: &FieldPath<'_>, errors: &mut F
     metadata::label_map(at(endpoint, "deprecatedTopology"), &at_topology, errors);
     if has(endpoint, "hostname") {
         let host = text(endpoint, "hostname");
-        check::all(host, names::dns1123_label(host), &path.child("hostname"), errors);
+        check::report_invalid(host, names::dns1123_label(host), &path.child("hostname"), errors);
     }
     let at_hints = path.child("hints");
     let (zones, nodes) = (list(endpoint, "hints.forZones"), list(endpoint, "hints.forNodes"));
@@ -142,7 +142,7 @@ fn address(endpoint: &Value, index: usize, family: &str, path: &FieldPath<'_>, e
         "IPv4" | "IPv6" => {
             let messages = names::canonical_ip(address);
             if !messages.is_empty() {
-                check::all(address, messages, &item, errors);
+                check::report_invalid(address, messages, &item, errors);
                 return;
             }
             if address.contains(':') != (family == "IPv6") {
@@ -173,7 +173,7 @@ fn hints(
         if hints[..i].iter().any(|other| text(other, "name") == name) {
             errors.push(FieldError::duplicate(item.child("name"), name));
         }
-        check::all(name, rule(name), &item.child("name"), errors);
+        check::report_invalid(name, rule(name), &item.child("name"), errors);
     }
     true
 }
@@ -189,7 +189,7 @@ fn ports(ports: &[Value], errors: &mut FieldErrors) {
         let item = path.index(i);
         let name = text(port, "name");
         if !name.is_empty() {
-            check::all(name, names::dns1123_label(name), &item.child("name"), errors);
+            check::report_invalid(name, names::dns1123_label(name), &item.child("name"), errors);
         }
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(item.child("name"), name));
@@ -200,7 +200,12 @@ fn ports(ports: &[Value], errors: &mut FieldErrors) {
         }
         if has(port, "appProtocol") {
             let protocol = text(port, "appProtocol");
-            check::all(protocol, names::qualified_name(protocol), &item.child("appProtocol"), errors);
+            check::report_invalid(
+                protocol,
+                names::qualified_name(protocol),
+                &item.child("appProtocol"),
+                errors,
+            );
         }
     }
 }

@@ -11,7 +11,7 @@ use super::{Kind, ValidationStep, check};
 use crate::view::{at, has, int, text};
 
 /// Bytes that the name of a reporter, an action or a reason may have.
-const WORD_BYTES_MAX: usize = 128;
+const FIELD_BYTES_MAX: usize = 128;
 /// Bytes that the message of an event may have.
 const NOTE_BYTES_MAX: usize = 1024;
 /// Observations that make a series.
@@ -29,7 +29,7 @@ const FIELDS: [&str; 11] = [
     "source",
     "type",
 ];
-const NEW_FIELDS: [&str; 10] = [
+const EVENTS_V1_FIELDS: [&str; 10] = [
     "regarding.kind",
     "regarding.namespace",
     "regarding.name",
@@ -43,7 +43,7 @@ const NEW_FIELDS: [&str; 10] = [
 ];
 /// What of an event of the new group may not change. The reason is looked at twice, as by
 /// kube-apiserver.
-const FIXED: [&str; 14] = [
+const IMMUTABLE_FIELDS: [&str; 14] = [
     "involvedObject",
     "reason",
     "message",
@@ -64,7 +64,7 @@ const FIXED: [&str; 14] = [
 pub(super) struct Event;
 
 /// `events.k8s.io/v1 Event`.
-pub(super) struct NewEvent;
+pub(super) struct EventsV1Event;
 
 impl Kind for Event {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
@@ -98,7 +98,7 @@ impl Kind for Event {
     }
 }
 
-impl Kind for NewEvent {
+impl Kind for EventsV1Event {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         common(object, "reportingController", errors);
     }
@@ -129,14 +129,14 @@ impl Kind for NewEvent {
         if at(new, "series") != at(old, "series") {
             series(new, errors);
         }
-        for name in FIXED.into_iter().filter(|name| at(new, name) != at(old, name)) {
-            let place = if name == "reportingComponent" { "reportingController" } else { name };
-            errors.push(FieldError::invalid(place, at(new, name).clone(), check::IMMUTABLE));
+        for name in IMMUTABLE_FIELDS.into_iter().filter(|name| at(new, name) != at(old, name)) {
+            let path = if name == "reportingComponent" { "reportingController" } else { name };
+            errors.push(FieldError::invalid(path, at(new, name).clone(), check::IMMUTABLE));
         }
     }
 
     fn field_names(&self) -> &'static [&'static str] {
-        &NEW_FIELDS
+        &EVENTS_V1_FIELDS
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(&'static str, String)> {
@@ -162,38 +162,38 @@ impl Kind for NewEvent {
 
 /// The rules of both groups. `reporter` is how the group calls the field that says who reports.
 fn common(object: &Value, reporter: &str, errors: &mut FieldErrors) {
-    let (own, about) = (meta::namespace(object), text(object, "involvedObject.namespace"));
+    let (namespace, involved) = (meta::namespace(object), text(object, "involvedObject.namespace"));
     let is_old = text(object, "eventTime").is_empty();
-    let fits = match (is_old, about.is_empty()) {
-        (true, true) => own == "default",
-        (true, false) => own == about,
-        (false, true) => matches!(own, "default" | "kube-system"),
+    let fits = match (is_old, involved.is_empty()) {
+        (true, true) => namespace == "default",
+        (true, false) => namespace == involved,
+        (false, true) => matches!(namespace, "default" | "kube-system"),
         (false, false) => true,
     };
     if !fits {
-        let why = "does not match event.namespace";
-        errors.push(FieldError::invalid("involvedObject.namespace", about, why));
+        let detail = "does not match event.namespace";
+        errors.push(FieldError::invalid("involvedObject.namespace", involved, detail));
     }
     if is_old {
         return;
     }
     let name = text(object, "reportingComponent");
-    let place = FieldPath::new(reporter);
+    let path = FieldPath::new(reporter);
     if name.is_empty() {
-        errors.push(FieldError::required(place, ""));
+        errors.push(FieldError::required(path, ""));
     }
-    check::all(name, names::qualified_name(name), &place, errors);
+    check::report_invalid(name, names::qualified_name(name), &path, errors);
     for name in ["reportingInstance", "action", "reason"] {
         let value = text(object, name);
         if value.is_empty() {
             errors.push(FieldError::required(name, ""));
         }
-        bounded(value, name, WORD_BYTES_MAX, errors);
+        max_length(value, name, FIELD_BYTES_MAX, errors);
     }
-    bounded(text(object, "message"), "message", NOTE_BYTES_MAX, errors);
+    max_length(text(object, "message"), "message", NOTE_BYTES_MAX, errors);
 }
 
-fn bounded(value: &str, name: &str, max: usize, errors: &mut FieldErrors) {
+fn max_length(value: &str, name: &str, max: usize, errors: &mut FieldErrors) {
     if value.len() > max {
         errors.push(FieldError::invalid(name, "", format!("can have at most {max} characters")));
     }
@@ -250,7 +250,7 @@ mod tests {
         ];
         for (changes, old, new) in rows {
             assert_eq!(paths(&Event, changes.clone()), old, "{changes}");
-            assert_eq!(paths(&NewEvent, changes.clone()), new, "{changes}");
+            assert_eq!(paths(&EventsV1Event, changes.clone()), new, "{changes}");
         }
         let elsewhere = json!({"eventTime": null, "involvedObject": {"namespace": "elsewhere"}});
         assert_eq!(paths(&Event, elsewhere), ["involvedObject.namespace"]);
@@ -263,7 +263,7 @@ mod tests {
             let mut new = old.clone();
             new[name] = value;
             let mut errors = FieldErrors::new();
-            NewEvent.validate_update(&new, &old, &mut errors);
+            EventsV1Event.validate_update(&new, &old, &mut errors);
             errors.into_iter().map(|error| error.path).collect::<Vec<_>>()
         };
         assert_eq!(changed("message", json!("x")), ["message"]);
@@ -275,10 +275,10 @@ mod tests {
 
     #[test]
     fn selectors_name_fields_as_their_group_does() {
-        assert_eq!(NewEvent.stored_field("regarding.name"), "involvedObject.name");
-        assert_eq!(NewEvent.stored_field("reportingController"), "reportingComponent");
-        for name in NEW_FIELDS {
-            assert!(FIELDS.contains(&&*NewEvent.stored_field(name)), "{name}");
+        assert_eq!(EventsV1Event.stored_field("regarding.name"), "involvedObject.name");
+        assert_eq!(EventsV1Event.stored_field("reportingController"), "reportingComponent");
+        for name in EVENTS_V1_FIELDS {
+            assert!(FIELDS.contains(&&*EventsV1Event.stored_field(name)), "{name}");
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) enum ResultType {
 }
 
 impl ResultType {
-    fn is(self, found: &Type<'_>) -> bool {
+    fn accepts(self, found: &Type<'_>) -> bool {
         match self {
             Self::Bool => matches!(found, Type::Bool),
             Self::String => matches!(found, Type::String),
@@ -51,7 +51,7 @@ pub(super) struct DeclaredVariables<'a>(Vec<(&'a str, Type<'static>)>);
 impl<'a> DeclaredVariables<'a> {
     /// Of match conditions.
     pub(super) fn request(has_parameters: bool) -> Self {
-        let mut known = vec![
+        let mut declared = vec![
             ("object", Type::Dyn),
             ("oldObject", Type::Dyn),
             ("request", request_type()),
@@ -59,9 +59,9 @@ impl<'a> DeclaredVariables<'a> {
             ("authorizer", Type::Named("authorizer")),
         ];
         if has_parameters {
-            known.push(("params", Type::Dyn));
+            declared.push(("params", Type::Dyn));
         }
-        Self(known)
+        Self(declared)
     }
 
     /// Of a policy; checks its variables, of which each knows those before it. `name_errors` looks at
@@ -72,7 +72,7 @@ impl<'a> DeclaredVariables<'a> {
         path: &FieldPath<'_>,
         errors: &mut FieldErrors,
     ) -> Self {
-        let mut known = Self::request(has(spec, "paramKind"));
+        let mut declared = Self::request(has(spec, "paramKind"));
         let at_variables = path.child("variables");
         let mut named = Vec::new();
         for (i, variable) in list(spec, "variables").iter().enumerate() {
@@ -82,12 +82,12 @@ impl<'a> DeclaredVariables<'a> {
             if source.trim().is_empty() {
                 errors.push(FieldError::required(item.child("expression"), "expression is not specified"));
             }
-            let found = known.check(source, ResultType::Anything, &item.child("expression"), errors);
+            let found = declared.check(source, ResultType::Anything, &item.child("expression"), errors);
             named.push((name.to_owned(), found));
-            known.0.retain(|(name, _)| *name != "variables");
-            known.0.push(("variables", Type::Record(named.clone())));
+            declared.0.retain(|(name, _)| *name != "variables");
+            declared.0.push(("variables", Type::Record(named.clone())));
         }
-        known
+        declared
     }
 
     /// What expressions know that may not ask what the user is allowed to do.
@@ -100,19 +100,19 @@ impl<'a> DeclaredVariables<'a> {
     pub(super) fn check(
         &self,
         source: &str,
-        wanted: ResultType,
+        expected: ResultType,
         path: &FieldPath<'_>,
         errors: &mut FieldErrors,
     ) -> Type<'static> {
         if source.trim().is_empty() {
             return Type::Dyn;
         }
-        let why = match type_of(source, &self.0) {
-            Ok(found) if wanted.is(&found) => return found,
-            Ok(found) => format!("must evaluate to {} but got {found}", wanted.name()),
-            Err(why) => why,
+        let detail = match type_of(source, &self.0) {
+            Ok(found) if expected.accepts(&found) => return found,
+            Ok(found) => format!("must evaluate to {} but got {found}", expected.name()),
+            Err(detail) => detail,
         };
-        errors.push(FieldError::invalid(path, source, why));
+        errors.push(FieldError::invalid(path, source, detail));
         Type::Dyn
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 /// The spec of such an object; `None` for all others.
 #[must_use]
 pub fn fixed_flow_spec(kind: &str, name: &str) -> Option<Value> {
-    let everything = |groups: &[&str]| {
+    let match_all = |groups: &[&str]| {
         let group = |name: &&str| json!({"kind": "Group", "group": {"name": name}});
         let subjects: Vec<Value> = groups.iter().map(group).collect();
         json!([{
@@ -20,13 +20,13 @@ pub fn fixed_flow_spec(kind: &str, name: &str) -> Option<Value> {
         ("FlowSchema", "exempt") => json!({
             "priorityLevelConfiguration": {"name": "exempt"},
             "matchingPrecedence": 1,
-            "rules": everything(&["system:masters"]),
+            "rules": match_all(&["system:masters"]),
         }),
         ("FlowSchema", "catch-all") => json!({
             "priorityLevelConfiguration": {"name": "catch-all"},
             "matchingPrecedence": 10_000,
             "distinguisherMethod": {"type": "ByUser"},
-            "rules": everything(&["system:unauthenticated", "system:authenticated"]),
+            "rules": match_all(&["system:unauthenticated", "system:authenticated"]),
         }),
         ("PriorityLevelConfiguration", "exempt") => json!({
             "type": "Exempt",
@@ -42,20 +42,21 @@ pub fn fixed_flow_spec(kind: &str, name: &str) -> Option<Value> {
 }
 
 /// Finds that an object differs from its fixed form, but for the field `free`.
-pub(super) fn validate(kind: &str, object: &Value, free: Option<&str>, errors: &mut FieldErrors) {
+pub(super) fn validate(kind: &str, object: &Value, mutable_field: Option<&str>, errors: &mut FieldErrors) {
     let name = meta::name(object);
     let Some(mut fixed) = fixed_flow_spec(kind, name) else { return };
     let mut spec = object.get("spec").cloned().unwrap_or_default();
-    let mut why = format!("spec of '{name}' must equal the fixed value");
-    if let Some(free) = free.filter(|free| fixed.get(*free).is_some()) {
+    let mut detail = format!("spec of '{name}' must equal the fixed value");
+    if let Some(mutable_field) = mutable_field.filter(|mutable_field| fixed.get(*mutable_field).is_some()) {
         for spec in [&mut fixed, &mut spec] {
-            spec.as_object_mut().map(|spec| spec.remove(free));
+            spec.as_object_mut().map(|spec| spec.remove(mutable_field));
         }
-        why = format!("spec of '{name}' except the 'spec.{free}' field must equal the fixed value");
+        detail =
+            format!("spec of '{name}' except the 'spec.{mutable_field}' field must equal the fixed value");
     }
     if spec != fixed {
         let shown = object.get("spec").cloned().unwrap_or_default();
-        errors.push(FieldError::invalid(FieldPath::new("spec"), shown, why));
+        errors.push(FieldError::invalid(FieldPath::new("spec"), shown, detail));
     }
 }
 

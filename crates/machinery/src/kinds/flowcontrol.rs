@@ -36,7 +36,7 @@ impl Kind for FlowSchema {
         if level.is_empty() {
             errors.push(FieldError::required(at_level.child("name"), "must reference a priority level"));
         } else {
-            check::all(level, names::dns1123_subdomain(level), &at_level.child("name"), errors);
+            check::report_invalid(level, names::dns1123_subdomain(level), &at_level.child("name"), errors);
         }
         let at_rules = path.child("rules");
         for (i, rule) in list(spec, "rules").iter().enumerate() {
@@ -57,12 +57,12 @@ impl Kind for FlowSchema {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old)
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW
+        ValidationStep::AS_CREATE
     }
 }
 
@@ -72,12 +72,12 @@ fn precedence(name: &str, spec: &Value, path: &FieldPath<'_>, errors: &mut Field
         errors.push(FieldError::invalid(path, precedence, "must be a positive value"));
     }
     if precedence > PRECEDENCE_MAX {
-        let why = format!("must not be greater than {PRECEDENCE_MAX}");
-        errors.push(FieldError::invalid(path, precedence, why));
+        let detail = format!("must not be greater than {PRECEDENCE_MAX}");
+        errors.push(FieldError::invalid(path, precedence, detail));
     }
     if precedence == 1 && name != EXEMPT {
-        let why = "only the schema named 'exempt' may have matchingPrecedence 1";
-        errors.push(FieldError::invalid(path, precedence, why));
+        let detail = "only the schema named 'exempt' may have matchingPrecedence 1";
+        errors.push(FieldError::invalid(path, precedence, detail));
     }
 }
 
@@ -91,8 +91,8 @@ fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     let (resources, others) = (list(rule, "resourceRules"), list(rule, "nonResourceRules"));
     if resources.is_empty() && others.is_empty() {
-        let why = "at least one of resourceRules and nonResourceRules has to be non-empty";
-        errors.push(FieldError::required(path, why));
+        let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
+        errors.push(FieldError::required(path, detail));
     }
     let at_resources = path.child("resourceRules");
     for (i, one) in resources.iter().enumerate() {
@@ -115,63 +115,69 @@ fn subject(subject: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     };
     let (who, at_who) = (at(subject, own), path.child(own));
     if who.is_null() {
-        let why = format!("{own} is required when subject kind is '{kind}'");
-        errors.push(FieldError::required(at_who, why));
+        let detail = format!("{own} is required when subject kind is '{kind}'");
+        errors.push(FieldError::required(at_who, detail));
     } else {
         let name = check::required(who, "name", &at_who, errors);
         if kind == "ServiceAccount" {
             if !matches!(name, "" | "*") {
-                check::all(name, names::dns1123_subdomain(name), &at_who.child("name"), errors);
+                check::report_invalid(name, names::dns1123_subdomain(name), &at_who.child("name"), errors);
             }
             let (namespace, at_namespace) = (text(who, "namespace"), at_who.child("namespace"));
             if namespace.is_empty() {
-                let why = "must specify namespace for service account";
-                errors.push(FieldError::required(at_namespace, why));
+                let detail = "must specify namespace for service account";
+                errors.push(FieldError::required(at_namespace, detail));
             } else {
-                check::all(namespace, names::dns1123_label(namespace), &at_namespace, errors);
+                check::report_invalid(namespace, names::dns1123_label(namespace), &at_namespace, errors);
             }
         }
     }
     for (other, field) in SUBJECTS.iter().filter(|(other, _)| *other != kind) {
         if has(subject, field) {
-            let why = format!("{field} is forbidden when subject kind is not '{other}'");
-            errors.push(FieldError::forbidden(path.child(field), why));
+            let detail = format!("{field} is forbidden when subject kind is not '{other}'");
+            errors.push(FieldError::forbidden(path.child(field), detail));
         }
     }
 }
 
-fn is_everything(values: &[Value]) -> bool {
+fn has_wildcard(values: &[Value]) -> bool {
     values.iter().any(|value| value.as_str() == Some("*"))
 }
 
 /// Finds what is wrong with a list that must say something, and nothing besides everything.
-fn some_or_all(values: &[Value], missing: &str, what: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn wildcard_list(
+    values: &[Value],
+    missing: &str,
+    what: &str,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     if values.is_empty() {
         errors.push(FieldError::required(path, missing));
-    } else if values.len() > 1 && is_everything(values) {
-        let why = format!("if '*' is present, must not specify other {what}");
-        errors.push(FieldError::invalid(path, values.to_vec(), why));
+    } else if values.len() > 1 && has_wildcard(values) {
+        let detail = format!("if '*' is present, must not specify other {what}");
+        errors.push(FieldError::invalid(path, values.to_vec(), detail));
     }
 }
 
 fn verbs(verbs: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    some_or_all(verbs, "verbs must contain at least one value", "verbs", path, errors);
+    wildcard_list(verbs, "verbs must contain at least one value", "verbs", path, errors);
     let is_known = |verb: &Value| verb.as_str().is_some_and(|verb| VERBS.contains(&verb));
-    if !is_everything(verbs) && !verbs.iter().all(is_known) {
+    if !has_wildcard(verbs) && !verbs.iter().all(is_known) {
         errors.push(FieldError::not_supported(path, verbs.to_vec(), &VERBS));
     }
 }
 
 fn urls(urls: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let missing = "nonResourceURLs must contain at least one value";
-    some_or_all(urls, missing, "non-resource URLs", path, errors);
-    if is_everything(urls) {
+    wildcard_list(urls, missing, "non-resource URLs", path, errors);
+    if has_wildcard(urls) {
         return;
     }
     for (i, url) in urls.iter().enumerate() {
         let url = url.as_str().unwrap_or_default();
         let stars = url.matches('*').count();
-        let why = match url {
+        let detail = match url {
             "" => "must not be empty",
             "/" => continue,
             _ if !url.starts_with('/') => "must start with slash",
@@ -180,30 +186,30 @@ fn urls(urls: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
             _ if stars > 1 || (stars == 1 && !url.ends_with("/*")) => "wildcard can only do suffix matching",
             _ => continue,
         };
-        errors.push(FieldError::invalid(path.index(i), url, why));
+        errors.push(FieldError::invalid(path.index(i), url, detail));
     }
 }
 
 fn resource_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     verbs(list(rule, "verbs"), &path.child("verbs"), errors);
     let missing = "resource rules must supply at least one api group";
-    some_or_all(list(rule, "apiGroups"), missing, "api groups", &path.child("apiGroups"), errors);
+    wildcard_list(list(rule, "apiGroups"), missing, "api groups", &path.child("apiGroups"), errors);
     let missing = "resource rules must supply at least one resource";
-    some_or_all(list(rule, "resources"), missing, "resources", &path.child("resources"), errors);
+    wildcard_list(list(rule, "resources"), missing, "resources", &path.child("resources"), errors);
     let (namespaces, at_namespaces) = (list(rule, "namespaces"), path.child("namespaces"));
     if namespaces.is_empty() && flag(rule, "clusterScope") {
         return;
     }
     let missing = "resource rules that are not cluster scoped must supply at least one namespace";
-    some_or_all(namespaces, missing, "namespaces", &at_namespaces, errors);
-    if is_everything(namespaces) {
+    wildcard_list(namespaces, missing, "namespaces", &at_namespaces, errors);
+    if has_wildcard(namespaces) {
         return;
     }
     for (i, namespace) in namespaces.iter().enumerate() {
         let namespace = namespace.as_str().unwrap_or_default();
-        for why in names::dns1123_label(namespace) {
-            let why = format!("each member of this list must be '*' or a DNS-1123 label; {why}");
-            errors.push(FieldError::invalid(at_namespaces.index(i), namespace, why));
+        for detail in names::dns1123_label(namespace) {
+            let detail = format!("each member of this list must be '*' or a DNS-1123 label; {detail}");
+            errors.push(FieldError::invalid(at_namespaces.index(i), namespace, detail));
         }
     }
 }
@@ -230,7 +236,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn told(kind: &dyn Kind, name: &str, spec: Value) -> Vec<String> {
+    fn errors_of(kind: &dyn Kind, name: &str, spec: Value) -> Vec<String> {
         let mut errors = FieldErrors::new();
         kind.validate(&json!({"metadata": {"name": name}, "spec": spec}), &mut errors);
         errors.into_iter().map(|error| error.path).collect()
@@ -241,12 +247,12 @@ mod tests {
         let good = json!({"matchingPrecedence": 900, "priorityLevelConfiguration": {"name": "p"}, "rules": [{
             "subjects": [{"kind": "User", "user": {"name": "*"}}],
             "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "clusterScope": true}]}]});
-        assert_eq!(told(&FlowSchema, "s", good), [""; 0]);
+        assert_eq!(errors_of(&FlowSchema, "s", good), [""; 0]);
         let bad = json!({"matchingPrecedence": 1, "distinguisherMethod": {"type": "X"}, "rules": [{
             "subjects": [{"kind": "ServiceAccount", "serviceAccount": {"name": "A"}, "group": {"name": "g"}}],
             "nonResourceRules": [{"verbs": ["peek"], "nonResourceURLs": ["/a*", "x"]}]}, {"subjects": []}]});
         assert_eq!(
-            told(&FlowSchema, "s", bad),
+            errors_of(&FlowSchema, "s", bad),
             [
                 "spec.matchingPrecedence",
                 "spec.distinguisherMethod.type",

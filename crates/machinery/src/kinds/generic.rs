@@ -23,7 +23,7 @@ impl Kind for Generic {
         self.generation
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        super::lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        super::lifecycle::content_differs(new, old)
     }
 }

@@ -22,8 +22,8 @@ impl Kind for Ingress {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         let rules = list(spec, "rules");
         if rules.is_empty() && !has(spec, "defaultBackend") {
-            let why = "either `defaultBackend` or `rules` must be specified";
-            errors.push(FieldError::invalid(path, Value::Null, why));
+            let detail = "either `defaultBackend` or `rules` must be specified";
+            errors.push(FieldError::invalid(path, Value::Null, detail));
         }
         if has(spec, "defaultBackend") {
             backend(at(spec, "defaultBackend"), &path.child("defaultBackend"), errors);
@@ -41,26 +41,36 @@ impl Kind for Ingress {
             }
             let secret = text(tls, "secretName");
             if !secret.is_empty() {
-                check::all(secret, names::dns1123_subdomain(secret), &item.child("secretName"), errors);
+                check::report_invalid(
+                    secret,
+                    names::dns1123_subdomain(secret),
+                    &item.child("secretName"),
+                    errors,
+                );
             }
         }
         if has(spec, "ingressClassName") {
             let class = text(spec, "ingressClassName");
-            check::all(class, names::dns1123_subdomain(class), &path.child("ingressClassName"), errors);
+            check::report_invalid(
+                class,
+                names::dns1123_subdomain(class),
+                &path.child("ingressClassName"),
+                errors,
+            );
         }
     }
 
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
         let Some(class) = meta::annotation(object, CLASS) else { return };
         if has(object, "spec.ingressClassName") && text(object, "spec.ingressClassName") != class {
-            let why = "must match `ingressClassName` when both are specified";
-            errors.push(FieldError::invalid(format!("annotations.{CLASS}"), class, why));
+            let detail = "must match `ingressClassName` when both are specified";
+            errors.push(FieldError::invalid(format!("annotations.{CLASS}"), class, detail));
         }
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         let points = "status.loadBalancer.ingress";
-        let kept: HashSet<&str> = list(old, points).iter().map(|point| text(point, "ip")).collect();
+        let existing: HashSet<&str> = list(old, points).iter().map(|point| text(point, "ip")).collect();
         let status = FieldPath::new("status");
         let balancer = status.child("loadBalancer");
         let path = balancer.child("ingress");
@@ -68,11 +78,11 @@ impl Kind for Ingress {
             let item = path.index(i);
             let (ip, host) = (text(point, "ip"), text(point, "hostname"));
             if !ip.is_empty() {
-                check::ip(ip, &kept, &item.child("ip"), errors);
+                check::ip(ip, &existing, &item.child("ip"), errors);
             }
             if !host.is_empty() {
-                check::all(host, names::dns1123_subdomain(host), &item.child("hostname"), errors);
-                check::not_an_address(host, &item.child("hostname"), errors);
+                check::report_invalid(host, names::dns1123_subdomain(host), &item.child("hostname"), errors);
+                check::not_an_ip(host, &item.child("hostname"), errors);
             }
         }
     }
@@ -104,7 +114,7 @@ impl Kind for Ingress {
 fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let host = text(rule, "host");
     if !host.is_empty() {
-        check::not_an_address(host, &path.child("host"), errors);
+        check::not_an_ip(host, &path.child("host"), errors);
         domain(host, &path.child("host"), errors);
     }
     if !has(rule, "http") {
@@ -124,15 +134,15 @@ fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 /// A domain, or all below one.
 fn domain(host: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let rule = if host.contains('*') { names::wildcard_dns1123_subdomain } else { names::dns1123_subdomain };
-    check::all(host, rule(host), path, errors);
+    check::report_invalid(host, rule(host), path, errors);
 }
 
 fn path(one: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let place = path.child("path");
+    let at_path = path.child("path");
     let value = text(one, "path");
     let absolute = |errors: &mut FieldErrors| {
         if !value.starts_with('/') {
-            errors.push(FieldError::invalid(place, value, "must be an absolute path"));
+            errors.push(FieldError::invalid(at_path, value, "must be an absolute path"));
         }
     };
     match text(one, "pathType") {
@@ -143,10 +153,10 @@ fn path(one: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         "Exact" | "Prefix" => {
             absolute(errors);
             for banned in BANNED.into_iter().filter(|banned| value.contains(banned)) {
-                errors.push(FieldError::invalid(place, value, format!("must not contain '{banned}'")));
+                errors.push(FieldError::invalid(at_path, value, format!("must not contain '{banned}'")));
             }
             for banned in BANNED_ENDS.into_iter().filter(|banned| value.ends_with(banned)) {
-                errors.push(FieldError::invalid(place, value, format!("cannot end with '{banned}'")));
+                errors.push(FieldError::invalid(at_path, value, format!("cannot end with '{banned}'")));
             }
         }
         "ImplementationSpecific" if value.is_empty() => {}
@@ -177,24 +187,24 @@ fn backend(backend: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 pub(super) fn local_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if has(reference, "apiGroup") {
         let group = text(reference, "apiGroup");
-        check::all(group, names::dns1123_subdomain(group), &path.child("apiGroup"), errors);
+        check::report_invalid(group, names::dns1123_subdomain(group), &path.child("apiGroup"), errors);
     }
-    naming::segment(text(reference, "kind"), "kind is required", &path.child("kind"), errors);
-    naming::segment(text(reference, "name"), "name is required", &path.child("name"), errors);
+    naming::path_segment(text(reference, "kind"), "kind is required", &path.child("kind"), errors);
+    naming::path_segment(text(reference, "name"), "name is required", &path.child("name"), errors);
 }
 
 fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_service = path.child("service");
     let name = check::required(service, "name", &at_service, errors);
     if !name.is_empty() {
-        check::all(name, names::dns1123_label(name), &at_service.child("name"), errors);
+        check::report_invalid(name, names::dns1123_label(name), &at_service.child("name"), errors);
     }
     let (port, number) = (text(service, "port.name"), int(service, "port.number").unwrap_or_default());
     let at_port = at_service.child("port");
     match (port.is_empty(), number) {
         (true, 0) => errors.push(FieldError::required(path, "port name or number is required")),
         (true, number) => check::port(number, &at_port.child("number"), errors),
-        (false, 0) => check::all(port, names::port_name(port), &at_port.child("name"), errors),
+        (false, 0) => check::report_invalid(port, names::port_name(port), &at_port.child("name"), errors),
         (false, _) => {
             errors.push(FieldError::invalid(path, "", "cannot set both port name & port number"));
         }

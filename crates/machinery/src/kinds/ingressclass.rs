@@ -15,11 +15,11 @@ pub(super) struct IngressClass;
 impl Kind for IngressClass {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-        let (controller, place) = (text(spec, "controller"), path.child("controller"));
+        let (controller, at_controller) = (text(spec, "controller"), path.child("controller"));
         if controller.len() > CONTROLLER_BYTES_MAX {
-            errors.push(FieldError::too_long(place, CONTROLLER_BYTES_MAX));
+            errors.push(FieldError::too_long(at_controller, CONTROLLER_BYTES_MAX));
         }
-        naming::domain_prefixed_path(controller, &place, errors);
+        naming::domain_prefixed_path(controller, &at_controller, errors);
         if has(spec, "parameters") {
             parameters(at(spec, "parameters"), &path.child("parameters"), errors);
         }
@@ -33,8 +33,8 @@ impl Kind for IngressClass {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old)
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
@@ -52,16 +52,16 @@ fn parameters(parameters: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
     let at_namespace = path.child("namespace");
     match (text(parameters, "scope"), has(parameters, "namespace")) {
         ("Namespace", false) => {
-            let why = "`parameters.scope` is set to 'Namespace'";
-            errors.push(FieldError::required(at_namespace, why));
+            let detail = "`parameters.scope` is set to 'Namespace'";
+            errors.push(FieldError::required(at_namespace, detail));
         }
         ("Namespace", true) => {
             let namespace = text(parameters, "namespace");
-            check::all(namespace, names::dns1123_label(namespace), &at_namespace, errors);
+            check::report_invalid(namespace, names::dns1123_label(namespace), &at_namespace, errors);
         }
         ("Cluster", true) => {
-            let why = "`parameters.scope` is set to 'Cluster'";
-            errors.push(FieldError::forbidden(at_namespace, why));
+            let detail = "`parameters.scope` is set to 'Cluster'";
+            errors.push(FieldError::forbidden(at_namespace, detail));
         }
         ("Cluster", false) => {}
         (other, _) => {

@@ -28,13 +28,13 @@ impl Kind for IpAddress {
         // Services are of the core group, whose name is empty.
         let group = text(parent, "group");
         if !group.is_empty() {
-            check::all(group, names::dns1123_subdomain(group), &path.child("group"), errors);
+            check::report_invalid(group, names::dns1123_subdomain(group), &path.child("group"), errors);
         }
         for name in ["resource", "name"] {
-            naming::segment(text(parent, name), "", &path.child(name), errors);
+            naming::path_segment(text(parent, name), "", &path.child(name), errors);
         }
         let namespace = text(parent, "namespace");
-        check::all(namespace, names::path_segment(namespace), &path.child("namespace"), errors);
+        check::report_invalid(namespace, names::path_segment(namespace), &path.child("namespace"), errors);
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
@@ -46,7 +46,7 @@ impl Kind for IpAddress {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_AND_CHANGED
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 }
 
@@ -60,22 +60,22 @@ impl Kind for ServiceCidr {
             return;
         }
         if ranges.len() > RANGES_MAX {
-            let why = "may only hold up to 2 values";
-            errors.push(FieldError::invalid(path, at(object, "spec").clone(), why));
+            let detail = "may only hold up to 2 values";
+            errors.push(FieldError::invalid(path, at(object, "spec").clone(), detail));
             return;
         }
         let is_v6 = |range: &Value| range.as_str().is_some_and(|range| range.contains(':'));
         if let [a, b] = ranges
             && is_v6(a) == is_v6(b)
         {
-            let why =
+            let detail =
                 "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
-            errors.push(FieldError::invalid(path, at(object, "spec").clone(), why));
+            errors.push(FieldError::invalid(path, at(object, "spec").clone(), detail));
             return;
         }
         for (i, range) in ranges.iter().enumerate() {
             let range = range.as_str().unwrap_or_default();
-            check::all(range, names::canonical_cidr(range), &path.index(i), errors);
+            check::report_invalid(range, names::canonical_cidr(range), &path.index(i), errors);
         }
     }
 

@@ -14,11 +14,11 @@ use crate::{defaults, view};
 pub fn create(rules: &dyn Kind, schema: &Schema, object: &mut Value) {
     metadata::reset(object);
     if rules.has_status() {
-        defaults::renew(object, "status", schema);
+        defaults::reset_field(object, "status", schema);
     }
     rules.default(object);
     rules.prepare_create(object);
-    defaults::forget_empty_lists(object, schema);
+    defaults::nullify_empty_lists(object, schema);
     if rules.has_generation() {
         meta::set(object, "generation", 1);
     }
@@ -28,13 +28,13 @@ pub fn create(rules: &dyn Kind, schema: &Schema, object: &mut Value) {
 pub fn update(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &Value) {
     metadata::restore(new, old);
     if rules.has_status() {
-        view::keep(new, old, "status");
+        view::restore_field(new, old, "status");
     }
     defaults::apply(new, schema);
     rules.default(new);
     rules.prepare_update(new, old);
-    defaults::forget_empty_lists(new, schema);
-    count_change(rules, new, old);
+    defaults::nullify_empty_lists(new, schema);
+    update_generation(rules, new, old);
 }
 
 /// Brings an object whose status was written into the form that is stored. The status has its defaults
@@ -43,54 +43,60 @@ pub fn update_status(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &V
     metadata::restore(new, old);
     // Whoever tells how an object is does not say when it goes.
     if let Some(metadata) = new.get_mut("metadata") {
-        view::keep(metadata, view::at(old, "metadata"), "deletionTimestamp");
+        view::restore_field(metadata, view::at(old, "metadata"), "deletionTimestamp");
     }
     let names: Vec<String> =
         new.as_object().into_iter().chain(old.as_object()).flat_map(|o| o.keys().cloned()).collect();
     for name in names.iter().filter(|n| !matches!(n.as_str(), "metadata" | "status")) {
-        view::keep(new, old, name);
+        view::restore_field(new, old, name);
     }
     rules.prepare_status_update(new, old);
-    defaults::forget_empty_lists(new, schema);
+    defaults::nullify_empty_lists(new, schema);
 }
 
 /// Brings an object of which one part was written into the form that is stored.
-pub fn update_part(rules: &dyn Kind, schema: &Schema, part: &str, new: &mut Value, old: &Value) {
-    rules.prepare_part_update(part, new, old);
+pub fn update_subresource(
+    rules: &dyn Kind,
+    schema: &Schema,
+    subresource: &str,
+    new: &mut Value,
+    old: &Value,
+) {
+    rules.prepare_subresource_update(subresource, new, old);
     metadata::restore(new, old);
     defaults::apply(new, schema);
     rules.default(new);
-    count_change(rules, new, old);
+    update_generation(rules, new, old);
 }
 
 /// Counts a change of what is wanted in `metadata.generation`.
-fn count_change(rules: &dyn Kind, new: &mut Value, old: &Value) {
+fn update_generation(rules: &dyn Kind, new: &mut Value, old: &Value) {
     if !rules.has_generation() {
         return;
     }
-    if rules.is_changed(new, old) {
+    if rules.bumps_generation(new, old) {
         meta::set(new, "generation", meta::generation(old) + 1);
     } else if let Some(metadata) = new.get_mut("metadata") {
-        view::keep(metadata, view::at(old, "metadata"), "generation");
+        view::restore_field(metadata, view::at(old, "metadata"), "generation");
     }
 }
 
 /// Everything that is wrong with a new object.
 pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) -> FieldErrors {
     let mut errors = Vec::new();
-    let looks = rules.create_validation_steps();
-    for step in looks {
+    let steps = rules.create_validation_steps();
+    for step in steps {
         match step {
             ValidationStep::Metadata | ValidationStep::MetadataChanges => {
                 metadata::validate(&|name| rules.name_errors(name), resource, object, &mut errors);
-                metadata::owned_finalizers(resource, object, &mut errors);
+                metadata::qualified_finalizers(resource, object, &mut errors);
             }
             ValidationStep::Fields => rules.validate(object, &mut errors),
             ValidationStep::Changes => rules.validate_create(object, &mut errors),
         }
     }
     // Whatever a kind lets pass, an object must be found by its name.
-    if errors.is_empty() && looks.contains(&ValidationStep::Metadata) {
+    if errors.is_empty() && steps.contains(&ValidationStep::Metadata) {
         metadata::validate_name(&names::path_segment, object, &mut errors);
     } else if errors.is_empty() {
         metadata::validate(&names::path_segment, resource, object, &mut errors);
@@ -101,77 +107,77 @@ pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) ->
 /// Everything that is wrong with an updated object. As from kube-apiserver, what is wrong with the
 /// metadata is told by the rules of all kinds and once more by those of this one.
 pub fn validate_update(rules: &dyn Kind, resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
-    let mut errors = any_update(resource, new, old);
+    let mut errors = common_update_errors(resource, new, old);
     for step in rules.update_validation_steps() {
         match step {
             ValidationStep::Metadata => {
                 metadata::validate(&|name| rules.name_errors(name), resource, new, &mut errors);
-                metadata::owned_finalizers(resource, new, &mut errors);
+                metadata::qualified_finalizers(resource, new, &mut errors);
             }
-            ValidationStep::MetadataChanges => changes(resource, new, old, &mut errors),
+            ValidationStep::MetadataChanges => metadata_changes(resource, new, old, &mut errors),
             ValidationStep::Fields => rules.validate_changed(new, old, &mut errors),
             ValidationStep::Changes => rules.validate_update(new, old, &mut errors),
         }
     }
-    forgive(rules, old, &mut errors);
+    ratchet(rules, old, &mut errors);
     errors
 }
 
 /// Everything that is wrong with a write of the status.
 pub fn validate_status(rules: &dyn Kind, resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
-    let mut errors = any_update(resource, new, old);
-    changes(resource, new, old, &mut errors);
+    let mut errors = common_update_errors(resource, new, old);
+    metadata_changes(resource, new, old, &mut errors);
     rules.validate_status(new, old, &mut errors);
     errors
 }
 
 /// Everything that is wrong with a write of another part.
-pub fn validate_part(
+pub fn validate_subresource(
     rules: &dyn Kind,
     resource: &Resource,
-    part: &str,
+    subresource: &str,
     new: &Value,
     old: &Value,
 ) -> FieldErrors {
-    let mut errors = any_update(resource, new, old);
-    changes(resource, new, old, &mut errors);
-    rules.validate_part_update(part, new, old, &mut errors);
-    forgive(rules, old, &mut errors);
+    let mut errors = common_update_errors(resource, new, old);
+    metadata_changes(resource, new, old, &mut errors);
+    rules.validate_subresource_update(subresource, new, old, &mut errors);
+    ratchet(rules, old, &mut errors);
     errors
 }
 
 /// Drops what was wrong before: an object that was stored when the rules were laxer can still be
 /// changed.
-fn forgive(rules: &dyn Kind, old: &Value, errors: &mut FieldErrors) {
+fn ratchet(rules: &dyn Kind, old: &Value, errors: &mut FieldErrors) {
     if errors.is_empty() {
         return;
     }
-    let mut known = FieldErrors::new();
-    rules.validate(old, &mut known);
-    rules.validate_create(old, &mut known);
-    if !known.is_empty() {
-        let known: HashSet<String> = known.iter().map(ToString::to_string).collect();
-        errors.retain(|error| !known.contains(&error.to_string()));
+    let mut existing = FieldErrors::new();
+    rules.validate(old, &mut existing);
+    rules.validate_create(old, &mut existing);
+    if !existing.is_empty() {
+        let existing: HashSet<String> = existing.iter().map(ToString::to_string).collect();
+        errors.retain(|error| !existing.contains(&error.to_string()));
     }
 }
 
 /// What all kinds have against an update.
-fn any_update(resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
+fn common_update_errors(resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
     let mut errors = Vec::new();
     metadata::validate(&names::path_segment, resource, new, &mut errors);
     metadata::validate_update(resource, new, old, &mut errors);
     errors
 }
 
-fn changes(resource: &Resource, new: &Value, old: &Value, errors: &mut FieldErrors) {
+fn metadata_changes(resource: &Resource, new: &Value, old: &Value, errors: &mut FieldErrors) {
     metadata::validate_update(resource, new, old, errors);
-    metadata::owned_finalizers(resource, new, errors);
+    metadata::qualified_finalizers(resource, new, errors);
 }
 
 /// Whether two objects differ in more than metadata and status.
-pub(super) fn differs(new: &Value, old: &Value) -> bool {
+pub(super) fn content_differs(new: &Value, old: &Value) -> bool {
     let (Some(a), Some(b)) = (new.as_object(), old.as_object()) else { return new != old };
-    let own = |name: &str| !matches!(name, "metadata" | "status" | "apiVersion" | "kind");
-    a.iter().filter(|(name, _)| own(name)).any(|(name, value)| b.get(name) != Some(value))
-        || b.keys().any(|name| own(name) && !a.contains_key(name))
+    let is_content = |name: &str| !matches!(name, "metadata" | "status" | "apiVersion" | "kind");
+    a.iter().filter(|(name, _)| is_content(name)).any(|(name, value)| b.get(name) != Some(value))
+        || b.keys().any(|name| is_content(name) && !a.contains_key(name))
 }

@@ -39,7 +39,7 @@ impl Kind for LimitRange {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW
+        ValidationStep::AS_CREATE
     }
 }
 
@@ -70,28 +70,28 @@ fn default_limit(limit: &mut Value) {
 fn type_name(ty: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let messages = names::qualified_name(ty);
     let is_qualified = messages.is_empty();
-    check::all(ty, messages, path, errors);
+    check::report_invalid(ty, messages, path, errors);
     if is_qualified && !ty.contains('/') && !TYPES.contains(&ty) {
         errors.push(FieldError::invalid(path, ty, "must be a standard limit type or fully qualified"));
     }
 }
 
 fn limit(limit: &Value, ty: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    amounts(limit, "max", ty, path, errors);
-    amounts(limit, "min", ty, path, errors);
+    resource_names(limit, "max", ty, path, errors);
+    resource_names(limit, "min", ty, path, errors);
     for name in ["default", "defaultRequest"] {
         if ty != "Pod" {
-            amounts(limit, name, ty, path, errors);
+            resource_names(limit, name, ty, path, errors);
         } else if map(limit, name).is_some_and(|given| !given.is_empty()) {
-            let why = "may not be specified when `type` is 'Pod'";
-            errors.push(FieldError::forbidden(path.child(name), why));
+            let detail = "may not be specified when `type` is 'Pod'";
+            errors.push(FieldError::forbidden(path.child(name), detail));
         }
     }
     if ty == "PersistentVolumeClaim" && !has(limit, "min.storage") && !has(limit, "max.storage") {
-        let why = "either minimum or maximum storage value is required, but neither was provided";
-        errors.push(FieldError::required(path.child("limits"), why));
+        let detail = "either minimum or maximum storage value is required, but neither was provided";
+        errors.push(FieldError::required(path.child("limits"), detail));
     }
-    amounts(limit, "maxLimitRequestRatio", ty, path, errors);
+    resource_names(limit, "maxLimitRequestRatio", ty, path, errors);
     let all = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
     let names: BTreeSet<&String> =
         all.into_iter().flat_map(|name| entries(limit, name).map(|(resource, _)| resource)).collect();
@@ -101,14 +101,14 @@ fn limit(limit: &Value, ty: &str, path: &FieldPath<'_>, errors: &mut FieldErrors
 }
 
 /// The names in one of the maps of a limit.
-fn amounts(limit: &Value, name: &str, ty: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn resource_names(limit: &Value, name: &str, ty: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child(name);
     for (key, _) in entries(limit, name) {
-        let place = path.key(key);
+        let at_field = path.key(key);
         if matches!(ty, "Pod" | "Container") {
-            resource::container_name(key, &place, errors);
+            resource::container_name(key, &at_field, errors);
         } else {
-            resource::name(key, &place, errors);
+            resource::name(key, &at_field, errors);
         }
     }
 }
@@ -123,8 +123,8 @@ fn bounds(limit: &Value, ty: &str, name: &str, path: &FieldPath<'_>, errors: &mu
         |kind: &str, shown: Quantity, low: (&str, Option<Quantity>), high: (&str, Option<Quantity>)| {
             let ((low_name, Some(low)), (high_name, Some(high))) = (low, high) else { return };
             if low > high {
-                let why = format!("{low_name} value {low} is greater than {high_name} value {high}");
-                errors.push(FieldError::invalid(path.child(kind).key(name), shown.to_string(), why));
+                let detail = format!("{low_name} value {low} is greater than {high_name} value {high}");
+                errors.push(FieldError::invalid(path.child(kind).key(name), shown.to_string(), detail));
             }
         };
     let shown = |quantity: Option<Quantity>| quantity.unwrap_or(Quantity::ZERO);
@@ -137,11 +137,12 @@ fn bounds(limit: &Value, ty: &str, name: &str, path: &FieldPath<'_>, errors: &mu
     ratio(limit, name, (min, max), path, errors);
     if let (Some(default), Some(request)) = (default, request)
         && default != request
-        && !resource::overcommits(name)
+        && !resource::allows_overcommit(name)
     {
-        let why = format!("default value {default} must equal to defaultRequest value {request} in {name}");
-        let place = path.child("defaultRequest");
-        errors.push(FieldError::invalid(place.key(name), request.to_string(), why));
+        let detail =
+            format!("default value {default} must equal to defaultRequest value {request} in {name}");
+        let at_field = path.child("defaultRequest");
+        errors.push(FieldError::invalid(at_field.key(name), request.to_string(), detail));
     }
 }
 
@@ -156,9 +157,10 @@ fn ratio(
 ) {
     let given = at(limit, "maxLimitRequestRatio").get(name).and_then(|v| Quantity::from_value(v).ok());
     let Some(ratio) = given else { return };
-    let place = path.child("maxLimitRequestRatio");
-    let mut refuse =
-        |why: String| errors.push(FieldError::invalid(place.key(name), json!(ratio.to_string()), why));
+    let at_field = path.child("maxLimitRequestRatio");
+    let mut refuse = |detail: String| {
+        errors.push(FieldError::invalid(at_field.key(name), json!(ratio.to_string()), detail))
+    };
     if ratio < Quantity::from_units(1, Format::Decimal) {
         refuse(format!("ratio {ratio} is less than 1"));
     }

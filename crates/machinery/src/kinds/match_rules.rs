@@ -23,16 +23,16 @@ pub(super) const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];
 pub(super) fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let operations = list(rule, "operations");
     let at_operations = path.child("operations");
-    no_more_than_all(operations, "operations", &at_operations, errors);
+    wildcard_list(operations, "operations", &at_operations, errors);
     for (i, operation) in operations.iter().enumerate() {
         let operation = operation.as_str().unwrap_or_default();
         if !OPERATIONS.contains(&operation) {
             errors.push(FieldError::not_supported(at_operations.index(i), operation, &OPERATIONS));
         }
     }
-    no_more_than_all(list(rule, "apiGroups"), "API groups", &path.child("apiGroups"), errors);
+    wildcard_list(list(rule, "apiGroups"), "API groups", &path.child("apiGroups"), errors);
     let (versions, at_versions) = (list(rule, "apiVersions"), path.child("apiVersions"));
-    no_more_than_all(versions, "API versions", &at_versions, errors);
+    wildcard_list(versions, "API versions", &at_versions, errors);
     for (i, _) in versions.iter().enumerate().filter(|(_, version)| version.as_str() == Some("")) {
         errors.push(FieldError::required(at_versions.index(i), ""));
     }
@@ -51,7 +51,7 @@ pub(super) fn named_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     let mut seen = HashSet::new();
     for (i, name) in list(rule, "resourceNames").iter().enumerate() {
         let name = name.as_str().unwrap_or_default();
-        check::all(name, names::path_segment(name), &at_names.index(i), errors);
+        check::report_invalid(name, names::path_segment(name), &at_names.index(i), errors);
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(at_names.index(i), name));
         }
@@ -59,13 +59,13 @@ pub(super) fn named_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     self::rule(rule, path, errors);
 }
 
-fn no_more_than_all(values: &[Value], what: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn wildcard_list(values: &[Value], what: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if values.is_empty() {
         errors.push(FieldError::required(path, ""));
     }
     if values.len() > 1 && values.iter().any(|value| value.as_str() == Some("*")) {
-        let why = format!("if '*' is present, must not specify other {what}");
-        errors.push(FieldError::invalid(path, values.to_vec(), why));
+        let detail = format!("if '*' is present, must not specify other {what}");
+        errors.push(FieldError::invalid(path, values.to_vec(), detail));
     }
 }
 
@@ -73,62 +73,62 @@ fn resources(resources: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors
     if resources.is_empty() {
         errors.push(FieldError::required(path, ""));
     }
-    let mut all_of: HashSet<&str> = HashSet::new();
-    let mut of_all: HashSet<&str> = HashSet::new();
-    let (mut everything, mut all, mut whole) = (false, false, false);
+    let mut any_subresource_of: HashSet<&str> = HashSet::new();
+    let mut of_any_resource: HashSet<&str> = HashSet::new();
+    let (mut has_double_wildcard, mut has_wildcard, mut has_plain) = (false, false, false);
     for (i, resource) in resources.iter().enumerate() {
         let resource = resource.as_str().unwrap_or_default();
         if resource.is_empty() {
             errors.push(FieldError::required(path.index(i), ""));
             continue;
         }
-        everything |= resource == "*/*";
-        all |= resource == "*";
-        let Some((plural, part)) = resource.split_once('/') else {
-            whole = resource != "*";
+        has_double_wildcard |= resource == "*/*";
+        has_wildcard |= resource == "*";
+        let Some((plural, subresource)) = resource.split_once('/') else {
+            has_plain = resource != "*";
             continue;
         };
-        if all_of.contains(plural) {
-            let why = format!("if '{plural}/*' is present, must not specify {resource}");
-            errors.push(FieldError::invalid(path.index(i), resource, why));
+        if any_subresource_of.contains(plural) {
+            let detail = format!("if '{plural}/*' is present, must not specify {resource}");
+            errors.push(FieldError::invalid(path.index(i), resource, detail));
         }
-        if of_all.contains(part) {
-            let why = format!("if '*/{part}' is present, must not specify {resource}");
-            errors.push(FieldError::invalid(path.index(i), resource, why));
+        if of_any_resource.contains(subresource) {
+            let detail = format!("if '*/{subresource}' is present, must not specify {resource}");
+            errors.push(FieldError::invalid(path.index(i), resource, detail));
         }
-        if part == "*" {
-            all_of.insert(plural);
+        if subresource == "*" {
+            any_subresource_of.insert(plural);
         }
         if plural == "*" {
-            of_all.insert(part);
+            of_any_resource.insert(subresource);
         }
     }
-    if resources.len() > 1 && everything {
-        let why = "if '*/*' is present, must not specify other resources";
-        errors.push(FieldError::invalid(path, resources.to_vec(), why));
+    if resources.len() > 1 && has_double_wildcard {
+        let detail = "if '*/*' is present, must not specify other resources";
+        errors.push(FieldError::invalid(path, resources.to_vec(), detail));
     }
-    if all && whole {
-        let why = "if '*' is present, must not specify other resources without subresources";
-        errors.push(FieldError::invalid(path, resources.to_vec(), why));
+    if has_wildcard && has_plain {
+        let detail = "if '*' is present, must not specify other resources without subresources";
+        errors.push(FieldError::invalid(path, resources.to_vec(), detail));
     }
 }
 
 /// Finds what is wrong with the resources that a policy or a binding is about.
-pub(super) fn match_resources(chosen: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    if !has(chosen, "matchPolicy") {
+pub(super) fn match_resources(constraints: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if !has(constraints, "matchPolicy") {
         errors.push(FieldError::required(path.child("matchPolicy"), ""));
     }
-    check::one_of(chosen, "matchPolicy", &MATCH_POLICIES, path, errors);
+    check::one_of(constraints, "matchPolicy", &MATCH_POLICIES, path, errors);
     for name in ["namespaceSelector", "objectSelector"] {
-        if has(chosen, name) {
-            selector::validate(at(chosen, name), &path.child(name), errors);
+        if has(constraints, name) {
+            selector::validate(at(constraints, name), &path.child(name), errors);
         } else {
             errors.push(FieldError::required(path.child(name), ""));
         }
     }
     for name in ["resourceRules", "excludeResourceRules"] {
         let at_rules = path.child(name);
-        for (i, rule) in list(chosen, name).iter().enumerate() {
+        for (i, rule) in list(constraints, name).iter().enumerate() {
             named_rule(rule, &at_rules.index(i), errors);
         }
     }
@@ -137,7 +137,7 @@ pub(super) fn match_resources(chosen: &Value, path: &FieldPath<'_>, errors: &mut
 /// Finds what is wrong with the conditions under which a webhook or policy is asked at all.
 pub(super) fn conditions(
     conditions: &[Value],
-    known: &DeclaredVariables<'_>,
+    variables: &DeclaredVariables<'_>,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
@@ -150,13 +150,13 @@ pub(super) fn conditions(
         if text(condition, "expression").trim().is_empty() {
             errors.push(FieldError::required(item.child("expression"), ""));
         }
-        known.check(text(condition, "expression"), ResultType::Bool, &item.child("expression"), errors);
+        variables.check(text(condition, "expression"), ResultType::Bool, &item.child("expression"), errors);
         let name = text(condition, "name");
         if name.is_empty() {
             errors.push(FieldError::required(item.child("name"), ""));
             continue;
         }
-        check::all(name, names::qualified_name(name), &item.child("name"), errors);
+        check::report_invalid(name, names::qualified_name(name), &item.child("name"), errors);
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(item.child("name"), name));
         }

@@ -71,8 +71,8 @@ pub use csr::validate_approval;
 pub use customresourcedefinition::api_approval;
 pub use flow_fixed::fixed_flow_spec;
 pub use lifecycle::{
-    create, update, update_part, update_status, validate_create, validate_part, validate_status,
-    validate_update,
+    create, update, update_status, update_subresource, validate_create, validate_status,
+    validate_subresource, validate_update,
 };
 pub use priorityclass::is_system_class;
 pub use scale::{scale_of, set_scale, validate_scale};
@@ -89,10 +89,10 @@ pub trait Kind: Sync {
 
     /// Sets what follows from the name and uid of a new object, which the API server gives after
     /// [`create`].
-    fn identify(&self, _object: &mut Value) {}
+    fn derive_from_identity(&self, _object: &mut Value) {}
 
     /// Fills in what a new object gets only after it was found valid.
-    fn complete(&self, _object: &mut Value) {}
+    fn finish_create(&self, _object: &mut Value) {}
 
     /// Restores what clients may not change; the status is the stored one already.
     fn prepare_update(&self, _new: &mut Value, _old: &Value) {}
@@ -102,7 +102,7 @@ pub trait Kind: Sync {
     fn prepare_status_update(&self, _new: &mut Value, _old: &Value) {}
 
     /// Restores what a write of another part, such as `resize`, may not change.
-    fn prepare_part_update(&self, _part: &str, _new: &mut Value, _old: &Value) {}
+    fn prepare_subresource_update(&self, _subresource: &str, _new: &mut Value, _old: &Value) {}
 
     /// Finds what is wrong with an object.
     fn validate(&self, _object: &Value, _errors: &mut FieldErrors) {}
@@ -123,7 +123,14 @@ pub trait Kind: Sync {
     fn validate_status(&self, _new: &Value, _old: &Value, _errors: &mut FieldErrors) {}
 
     /// Finds what is wrong with a write of another part.
-    fn validate_part_update(&self, _part: &str, _new: &Value, _old: &Value, _errors: &mut FieldErrors) {}
+    fn validate_subresource_update(
+        &self,
+        _subresource: &str,
+        _new: &Value,
+        _old: &Value,
+        _errors: &mut FieldErrors,
+    ) {
+    }
 
     /// The passes over a new object, in order; [`ValidationStep::Changes`] stands for the rules that only new objects
     /// have.
@@ -147,7 +154,7 @@ pub trait Kind: Sync {
     }
 
     /// Whether a write counts as a change for `metadata.generation`.
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
         new.get("spec") != old.get("spec")
     }
 
@@ -203,15 +210,15 @@ pub enum ValidationStep {
 
 impl ValidationStep {
     /// As if the object were new.
-    const ANEW: &'static [Self] = &[Self::Metadata, Self::Fields];
+    const AS_CREATE: &'static [Self] = &[Self::Metadata, Self::Fields];
     /// As if the object were new, and what changed in it.
-    const ANEW_AND_CHANGED: &'static [Self] =
+    const AS_CREATE_THEN_CHANGES: &'static [Self] =
         &[Self::Metadata, Self::Fields, Self::MetadataChanges, Self::Changes];
     /// The same; what changed is looked for together with the rules of the fields.
     const FIELDS_TWICE: &'static [Self] =
         &[Self::Metadata, Self::Fields, Self::MetadataChanges, Self::Fields, Self::Changes];
     /// Twice as if the object were new, and then what may not change.
-    const ANEW_TWICE: &'static [Self] =
+    const AS_CREATE_TWICE: &'static [Self] =
         &[Self::Metadata, Self::Fields, Self::Metadata, Self::Fields, Self::Changes];
 }
 
@@ -233,7 +240,7 @@ pub fn rules(group: &str, kind: &str) -> &'static dyn Kind {
         ("", "Secret") => &secret::Secret,
         ("", "Service") => &service::Service,
         ("", "ServiceAccount") => &serviceaccount::ServiceAccount,
-        ("events.k8s.io", "Event") => &event::NewEvent,
+        ("events.k8s.io", "Event") => &event::EventsV1Event,
         ("authentication.k8s.io", "TokenRequest") => &tokenrequest::TokenRequest,
         ("apps", "ControllerRevision") => &controllerrevision::ControllerRevision,
         ("apps", "DaemonSet") => &daemonset::DaemonSet,
@@ -257,17 +264,17 @@ pub fn rules(group: &str, kind: &str) -> &'static dyn Kind {
         ("apiextensions.k8s.io", "CustomResourceDefinition") => {
             &customresourcedefinition::CustomResourceDefinition
         }
-        ("networking.k8s.io", _) => networking(kind),
+        ("networking.k8s.io", _) => networking_kinds(kind),
         ("storage.k8s.io", _) => storage_kinds(kind),
-        ("resource.k8s.io", _) => devices(kind),
+        ("resource.k8s.io", _) => dra_kinds(kind),
         ("flowcontrol.apiserver.k8s.io", "FlowSchema") => &flowcontrol::FlowSchema,
         ("flowcontrol.apiserver.k8s.io", "PriorityLevelConfiguration") => &prioritylevel::PriorityLevel,
-        ("admissionregistration.k8s.io", _) => registrations(kind),
+        ("admissionregistration.k8s.io", _) => admission_kinds(kind),
         _ => &generic::PLAIN,
     }
 }
 
-fn networking(kind: &str) -> &'static dyn Kind {
+fn networking_kinds(kind: &str) -> &'static dyn Kind {
     match kind {
         "Ingress" => &ingress::Ingress,
         "IngressClass" => &ingressclass::IngressClass,
@@ -290,7 +297,7 @@ fn storage_kinds(kind: &str) -> &'static dyn Kind {
     }
 }
 
-fn devices(kind: &str) -> &'static dyn Kind {
+fn dra_kinds(kind: &str) -> &'static dyn Kind {
     match kind {
         "DeviceClass" => &dra::DeviceClass,
         "ResourceClaim" => &dra::ResourceClaim,
@@ -300,7 +307,7 @@ fn devices(kind: &str) -> &'static dyn Kind {
     }
 }
 
-fn registrations(kind: &str) -> &'static dyn Kind {
+fn admission_kinds(kind: &str) -> &'static dyn Kind {
     match kind {
         "MutatingWebhookConfiguration" => &webhooks::MUTATING,
         "ValidatingWebhookConfiguration" => &webhooks::VALIDATING,

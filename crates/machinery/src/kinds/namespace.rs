@@ -5,7 +5,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::{Value, json};
 
 use super::{Kind, ValidationStep, check, metadata};
-use crate::view::{keep, list, object_mut, text};
+use crate::view::{list, object_mut, restore_field, text};
 
 const LABEL: &str = "kubernetes.io/metadata.name";
 
@@ -37,7 +37,7 @@ impl Kind for Namespace {
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        keep(new, old, "spec");
+        restore_field(new, old, "spec");
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
@@ -50,18 +50,24 @@ impl Kind for Namespace {
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
-        let (phase, why) = if meta::is_deleting(new) {
+        let (phase, detail) = if meta::is_deleting(new) {
             ("Terminating", "may only be 'Terminating' if `deletionTimestamp` is not empty")
         } else {
             ("Active", "may only be 'Active' if `deletionTimestamp` is empty")
         };
-        let told = text(new, "status.phase");
-        if told != phase {
-            errors.push(FieldError::invalid("status.Phase", told, why));
+        let actual = text(new, "status.phase");
+        if actual != phase {
+            errors.push(FieldError::invalid("status.Phase", actual, detail));
         }
     }
 
-    fn validate_part_update(&self, _part: &str, new: &Value, _old: &Value, errors: &mut FieldErrors) {
+    fn validate_subresource_update(
+        &self,
+        _subresource: &str,
+        new: &Value,
+        _old: &Value,
+        errors: &mut FieldErrors,
+    ) {
         let spec = FieldPath::new("spec");
         let path = spec.child("finalizers");
         for (i, name) in list(new, "spec.finalizers").iter().filter_map(Value::as_str).enumerate() {
@@ -91,8 +97,8 @@ impl Kind for Namespace {
 }
 
 fn finalizer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    check::all(name, names::qualified_name(name), path, errors);
-    metadata::owned_finalizer(name, path, errors);
+    check::report_invalid(name, names::qualified_name(name), path, errors);
+    metadata::qualified_finalizer(name, path, errors);
 }
 
 #[cfg(test)]
@@ -101,24 +107,26 @@ mod tests {
 
     #[test]
     fn finalizers_and_phases_are_checked() {
-        let told = |check: &dyn Fn(&mut FieldErrors)| {
+        let actual = |check: &dyn Fn(&mut FieldErrors)| {
             let mut errors = FieldErrors::new();
             check(&mut errors);
             errors.into_iter().map(|e| e.path).collect::<Vec<_>>()
         };
         let namespace =
             json!({"spec": {"finalizers": ["kubernetes", "foo", "a b"]}, "status": {"phase": "Terminating"}});
-        assert_eq!(told(&|errors| Namespace.validate(&namespace, errors)), ["spec.finalizers"; 3]);
+        assert_eq!(actual(&|errors| Namespace.validate(&namespace, errors)), ["spec.finalizers"; 3]);
         assert_eq!(
-            told(&|errors| Namespace.validate_part_update("finalize", &namespace, &namespace, errors)),
+            actual(
+                &|errors| Namespace.validate_subresource_update("finalize", &namespace, &namespace, errors)
+            ),
             ["spec.finalizers[1]", "spec.finalizers[2]", "spec.finalizers[2]"]
         );
         assert_eq!(
-            told(&|errors| Namespace.validate_status(&namespace, &namespace, errors)),
+            actual(&|errors| Namespace.validate_status(&namespace, &namespace, errors)),
             ["status.Phase"]
         );
         let mut dying = namespace.clone();
         dying["metadata"] = json!({"deletionTimestamp": "2030-01-01T00:00:00Z"});
-        assert!(told(&|errors| Namespace.validate_status(&dying, &namespace, errors)).is_empty());
+        assert!(actual(&|errors| Namespace.validate_status(&dying, &namespace, errors)).is_empty());
     }
 }

@@ -19,12 +19,12 @@ pub(super) fn fully_qualified(name: &str, path: &FieldPath<'_>, errors: &mut Fie
         errors.push(FieldError::required(path, ""));
         return;
     }
-    let why = names::dns1123_subdomain(name);
-    if !why.is_empty() {
-        errors.push(FieldError::invalid(path, name, why.join(",")));
+    let detail = names::dns1123_subdomain(name);
+    if !detail.is_empty() {
+        errors.push(FieldError::invalid(path, name, detail.join(",")));
     } else if name.split('.').count() < QUALIFIED_PARTS_MIN {
-        let why = "should be a domain with at least three segments separated by dots";
-        errors.push(FieldError::invalid(path, name, why));
+        let detail = "should be a domain with at least three segments separated by dots";
+        errors.push(FieldError::invalid(path, name, detail));
     }
 }
 
@@ -34,19 +34,19 @@ pub(super) fn fqdn(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         errors.push(FieldError::required(path, ""));
     }
     let name = name.strip_suffix('.').unwrap_or(name);
-    let why = names::dns1123_subdomain(name);
-    if !why.is_empty() {
-        errors.push(FieldError::invalid(path, name, why.join(",")));
+    let detail = names::dns1123_subdomain(name);
+    if !detail.is_empty() {
+        errors.push(FieldError::invalid(path, name, detail.join(",")));
         return;
     }
     if !name.contains('.') {
-        let why = "should be a domain with at least two segments separated by dots";
-        errors.push(FieldError::invalid(path, name, why));
+        let detail = "should be a domain with at least two segments separated by dots";
+        errors.push(FieldError::invalid(path, name, detail));
     }
     for label in name.split('.') {
-        let why = names::dns1123_label(label);
-        if !why.is_empty() {
-            errors.push(FieldError::invalid(path, label, why.join(",")));
+        let detail = names::dns1123_label(label);
+        if !detail.is_empty() {
+            errors.push(FieldError::invalid(path, label, detail.join(",")));
         }
     }
 }
@@ -59,11 +59,11 @@ pub(super) fn domain_prefixed_path(name: &str, path: &FieldPath<'_>, errors: &mu
     }
     let parts = name.split_once('/').filter(|(host, rest)| !host.is_empty() && !rest.is_empty());
     let Some((host, rest)) = parts else {
-        let why = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-        errors.push(FieldError::invalid(path, name, why));
+        let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
+        errors.push(FieldError::invalid(path, name, detail));
         return;
     };
-    check::all(host, names::dns1123_subdomain(host), path, errors);
+    check::report_invalid(host, names::dns1123_subdomain(host), path, errors);
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b);
     if !rest.bytes().all(allowed) {
         errors.push(FieldError::invalid(path, rest, PATH_RULE));
@@ -78,8 +78,8 @@ pub(super) fn signer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors)
     }
     let parts = name.split_once('/').filter(|(_, rest)| !rest.contains('/'));
     let Some((domain, rest)) = parts else {
-        let why = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        errors.push(FieldError::invalid(path, name, why));
+        let detail = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
+        errors.push(FieldError::invalid(path, name, detail));
         return;
     };
     if domain.len() > names::SUBDOMAIN_BYTES_MAX {
@@ -87,8 +87,8 @@ pub(super) fn signer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors)
     }
     labels(domain, names::dns1123_label, path, errors);
     if !domain.contains('.') {
-        let why = "should be a domain with at least two segments separated by dots";
-        errors.push(FieldError::invalid(path, domain, why));
+        let detail = "should be a domain with at least two segments separated by dots";
+        errors.push(FieldError::invalid(path, domain, detail));
     }
     labels(rest, names::dns1123_subdomain, path, errors);
     let max = names::SUBDOMAIN_BYTES_MAX + SIGNER_PATH_BYTES_MAX + 1;
@@ -100,10 +100,10 @@ pub(super) fn signer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors)
 /// The first part between dots that breaks a rule is told; what follows would say the same.
 fn labels(text: &str, rule: fn(&str) -> Vec<String>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for label in text.split('.') {
-        let why = rule(label);
-        if !why.is_empty() {
-            for why in why {
-                errors.push(FieldError::invalid(path, text, format!("validating label {label:?}: {why}")));
+        let detail = rule(label);
+        if !detail.is_empty() {
+            for detail in detail {
+                errors.push(FieldError::invalid(path, text, format!("validating label {label:?}: {detail}")));
             }
             return;
         }
@@ -119,7 +119,7 @@ pub(super) fn csi_driver(name: &str, path: &FieldPath<'_>, errors: &mut FieldErr
     if name.len() > DRIVER_BYTES_MAX {
         errors.push(FieldError::too_long(path, DRIVER_BYTES_MAX));
     }
-    check::all(name, names::dns1123_subdomain(&name.to_lowercase()), path, errors);
+    check::report_invalid(name, names::dns1123_subdomain(&name.to_lowercase()), path, errors);
 }
 
 /// What provisions volumes of a class.
@@ -127,16 +127,16 @@ pub(super) fn provisioner(name: &str, path: &FieldPath<'_>, errors: &mut FieldEr
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
     } else {
-        check::all(name, names::qualified_name(&name.to_lowercase()), path, errors);
+        check::report_invalid(name, names::qualified_name(&name.to_lowercase()), path, errors);
     }
 }
 
 /// A text that must be there and fit into a path of a URL.
-pub(super) fn segment(text: &str, missing: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn path_segment(text: &str, missing: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if text.is_empty() {
         errors.push(FieldError::required(path, missing));
     } else {
-        check::all(text, names::path_segment(text), path, errors);
+        check::report_invalid(text, names::path_segment(text), path, errors);
     }
 }
 

@@ -12,7 +12,7 @@ use crate::view::{at, has, int, list, text};
 /// The sides of traffic that a policy may be about.
 const TYPES: [&str; 2] = ["Ingress", "Egress"];
 /// The lists of rules, and where each rule has its peers.
-const SIDES: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
+const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 /// `networking.k8s.io/v1 NetworkPolicy`.
 pub(super) struct NetworkPolicy;
@@ -30,19 +30,19 @@ impl Kind for NetworkPolicy {
     }
 
     fn validate_changed(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        validate(at(new, "spec"), &ranges(old), errors);
+        validate(at(new, "spec"), &cidrs(old), errors);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let mut out = Vec::new();
-        for (kind, side) in SIDES {
+        for (kind, side) in DIRECTIONS {
             for (i, rule) in list(object, &format!("spec.{kind}")).iter().enumerate() {
                 for (j, peer) in list(rule, side).iter().enumerate() {
-                    let place = format!("spec.{kind}[{i}].{side}[{j}].ipBlock");
-                    out.extend(names::cidr_warnings(text(peer, "ipBlock.cidr"), format!("{place}.cidr")));
+                    let at_field = format!("spec.{kind}[{i}].{side}[{j}].ipBlock");
+                    out.extend(names::cidr_warnings(text(peer, "ipBlock.cidr"), format!("{at_field}.cidr")));
                     for (k, except) in list(peer, "ipBlock.except").iter().enumerate() {
                         let except = except.as_str().unwrap_or_default();
-                        out.extend(names::cidr_warnings(except, format!("{place}.except[{k}]")));
+                        out.extend(names::cidr_warnings(except, format!("{at_field}.except[{k}]")));
                     }
                 }
             }
@@ -60,8 +60,8 @@ impl Kind for NetworkPolicy {
 }
 
 /// The ranges that a policy names. They may stay, whatever the rules are by now.
-fn ranges(policy: &Value) -> HashSet<&str> {
-    let rules = SIDES
+fn cidrs(policy: &Value) -> HashSet<&str> {
+    let rules = DIRECTIONS
         .iter()
         .flat_map(|(kind, side)| list(at(policy, "spec"), kind).iter().flat_map(|rule| list(rule, side)));
     let blocks = rules.map(|peer| at(peer, "ipBlock"));
@@ -72,10 +72,10 @@ fn ranges(policy: &Value) -> HashSet<&str> {
 }
 
 /// Finds what is wrong with a policy; `kept` are ranges that it had before.
-fn validate(spec: &Value, kept: &HashSet<&str>, errors: &mut FieldErrors) {
+fn validate(spec: &Value, existing: &HashSet<&str>, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
     selector::validate(at(spec, "podSelector"), &path.child("podSelector"), errors);
-    for (kind, side) in SIDES {
+    for (kind, side) in DIRECTIONS {
         let lists = path.child(kind);
         for (i, rule) in list(spec, kind).iter().enumerate() {
             let item = lists.index(i);
@@ -85,15 +85,15 @@ fn validate(spec: &Value, kept: &HashSet<&str>, errors: &mut FieldErrors) {
             }
             let at_peers = item.child(side);
             for (j, peer) in list(rule, side).iter().enumerate() {
-                self::peer(peer, kept, &at_peers.index(j), errors);
+                self::peer(peer, existing, &at_peers.index(j), errors);
             }
         }
     }
     let at_types = path.child("policyTypes");
     let types = list(spec, "policyTypes");
     if types.len() > TYPES.len() {
-        let why = "may not specify more than two policyTypes";
-        errors.push(FieldError::invalid(at_types, types.to_vec(), why));
+        let detail = "may not specify more than two policyTypes";
+        errors.push(FieldError::invalid(at_types, types.to_vec(), detail));
         return;
     }
     for (i, one) in types.iter().enumerate() {
@@ -106,50 +106,54 @@ fn validate(spec: &Value, kept: &HashSet<&str>, errors: &mut FieldErrors) {
 
 fn port(port: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     check::one_of(port, "protocol", &["TCP", "UDP", "SCTP"], path, errors);
-    let (start, end, place) = (at(port, "port"), int(port, "endPort"), path.child("endPort"));
+    let (start, end, at_field) = (at(port, "port"), int(port, "endPort"), path.child("endPort"));
     if let (Some(end), false) = (end, start.is_number()) {
         let what = if start.is_null() { "not specified" } else { "non-numeric" };
-        errors.push(FieldError::invalid(place, end, format!("may not be specified when `port` is {what}")));
+        errors.push(FieldError::invalid(
+            at_field,
+            end,
+            format!("may not be specified when `port` is {what}"),
+        ));
     }
     if !start.is_null() {
         check::port_or_name(start, &path.child("port"), errors);
     }
     if let (Some(end), Some(start)) = (end, start.as_i64()) {
         if end < start {
-            errors.push(FieldError::invalid(place, start, "must be greater than or equal to `port`"));
+            errors.push(FieldError::invalid(at_field, start, "must be greater than or equal to `port`"));
         }
-        check::port(end, &place, errors);
+        check::port(end, &at_field, errors);
     }
 }
 
-fn peer(peer: &Value, kept: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn peer(peer: &Value, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let selectors = ["podSelector", "namespaceSelector"];
     for name in selectors {
         selector::validate(at(peer, name), &path.child(name), errors);
     }
-    let chosen = selectors.iter().any(|name| has(peer, name));
+    let has_selector = selectors.iter().any(|name| has(peer, name));
     if has(peer, "ipBlock") {
-        ip_block(at(peer, "ipBlock"), kept, &path.child("ipBlock"), errors);
-        if chosen {
+        ip_block(at(peer, "ipBlock"), existing, &path.child("ipBlock"), errors);
+        if has_selector {
             errors.push(FieldError::forbidden(path, "may not specify both ipBlock and another peer"));
         }
-    } else if !chosen {
+    } else if !has_selector {
         errors.push(FieldError::required(path, "must specify a peer"));
     }
 }
 
-fn ip_block(block: &Value, kept: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn ip_block(block: &Value, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let cidr = check::required(block, "cidr", path, errors);
     if cidr.is_empty() {
         return;
     }
-    check::range(cidr, kept, &path.child("cidr"), errors);
+    check::cidr(cidr, existing, &path.child("cidr"), errors);
     let Some(whole) = Cidr::parse(cidr) else { return };
     let excepts = path.child("except");
     for (i, except) in list(block, "except").iter().enumerate() {
         let except = except.as_str().unwrap_or_default();
-        check::range(except, kept, &excepts.index(i), errors);
-        if Cidr::parse(except).is_some_and(|part| !whole.holds(part)) {
+        check::cidr(except, existing, &excepts.index(i), errors);
+        if Cidr::parse(except).is_some_and(|part| !whole.strictly_contains(part)) {
             errors.push(FieldError::invalid(excepts.index(i), except, "must be a strict subset of `cidr`"));
         }
     }

@@ -7,12 +7,12 @@ use serde_json::Value;
 
 use super::{Kind, ValidationStep, check, resource};
 use crate::decode::{go_name, json_document};
-use crate::view::{at, entries, flag, has, int, keep, list, object_mut, text};
+use crate::view::{at, entries, flag, has, int, list, object_mut, restore_field, text};
 
 /// The annotation that held taints before there was a field for them.
 const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 /// The annotation that says whose pods a node would rather not have.
-const AVOIDED: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
+const PREFER_AVOID_PODS: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
 
 /// `core/v1 Node`.
 pub(super) struct Node;
@@ -20,7 +20,7 @@ pub(super) struct Node;
 impl Kind for Node {
     fn default(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec") {
-            cidrs(spec);
+            sync_pod_cidrs(spec);
         }
         // What a node has is what pods may use, unless it keeps some for itself.
         if has(object, "status.capacity") && !has(object, "status.allocatable") {
@@ -32,26 +32,26 @@ impl Kind for Node {
     }
 
     fn prepare_create(&self, object: &mut Value) {
-        forget_config(object);
+        drop_dynamic_config(object);
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
-        keep(new, old, "status");
-        forget_config(new);
+        restore_field(new, old, "status");
+        drop_dynamic_config(new);
     }
 
     fn prepare_status_update(&self, new: &mut Value, _old: &Value) {
-        forget_config(new);
+        drop_dynamic_config(new);
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         annotations(object, errors);
         // Taints are told as a part of the metadata, as by kube-apiserver.
         taints(list(object, "spec.taints"), &FieldPath::new("metadata").child("taints"), errors);
-        amounts(object, errors);
+        resources(object, errors);
         if let Some(capacity) = int(object, "status.nodeInfo.swap.capacity").filter(|bytes| *bytes <= 0) {
-            let why = "must be greater than 0";
-            errors.push(FieldError::invalid("metadata.nodeSwapStatus.capacity", capacity, why));
+            let detail = "must be greater than 0";
+            errors.push(FieldError::invalid("metadata.nodeSwapStatus.capacity", capacity, detail));
         }
         features(object, errors);
         let spec = FieldPath::new("spec");
@@ -59,21 +59,21 @@ impl Kind for Node {
         let ranges = list(object, "spec.podCIDRs");
         for (i, cidr) in ranges.iter().enumerate() {
             let cidr = cidr.as_str().unwrap_or_default();
-            check::all(cidr, names::cidr(cidr), &path.index(i), errors);
+            check::report_invalid(cidr, names::cidr(cidr), &path.index(i), errors);
         }
-        let six = ranges.iter().filter(|cidr| cidr.as_str().is_some_and(|c| c.contains(':'))).count();
-        if ranges.len() > 2 || six > 1 || ranges.len() - six > 1 {
-            let why = "may specify no more than one CIDR for each IP family";
-            errors.push(FieldError::invalid(path, at(object, "spec.podCIDRs").clone(), why));
+        let ipv6_count = ranges.iter().filter(|cidr| cidr.as_str().is_some_and(|c| c.contains(':'))).count();
+        if ranges.len() > 2 || ipv6_count > 1 || ranges.len() - ipv6_count > 1 {
+            let detail = "may specify no more than one CIDR for each IP family";
+            errors.push(FieldError::invalid(path, at(object, "spec.podCIDRs").clone(), detail));
         }
-        for i in check::repeated(ranges) {
+        for i in check::duplicate_indices(ranges) {
             errors.push(FieldError::duplicate(path.index(i), ranges[i].clone()));
         }
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         annotations(new, errors);
-        amounts(new, errors);
+        resources(new, errors);
         features(new, errors);
         addresses(new, errors);
         let (after, before) = (list(new, "spec.podCIDRs"), list(old, "spec.podCIDRs"));
@@ -87,8 +87,8 @@ impl Kind for Node {
         }
         let provider = text(old, "spec.providerID");
         if !provider.is_empty() && provider != text(new, "spec.providerID") {
-            let why = "node updates may not change providerID except from \"\" to valid";
-            errors.push(FieldError::forbidden("spec.providerID", why));
+            let detail = "node updates may not change providerID except from \"\" to valid";
+            errors.push(FieldError::forbidden("spec.providerID", detail));
         }
         taints(list(new, "spec.taints"), &FieldPath::new("metadata").child("taints"), errors);
         if text(new, "spec.externalID") != text(old, "spec.externalID") {
@@ -101,7 +101,7 @@ impl Kind for Node {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_AND_CHANGED
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 
     fn has_status(&self) -> bool {
@@ -127,7 +127,7 @@ impl Kind for Node {
 }
 
 /// Kubelets took their configuration from a ConfigMap once. The fields are there, but say nothing.
-fn forget_config(object: &mut Value) {
+fn drop_dynamic_config(object: &mut Value) {
     for (part, name) in [("spec", "configSource"), ("status", "config")] {
         if let Some(part) = object.get_mut(part).and_then(Value::as_object_mut) {
             part.remove(name);
@@ -146,14 +146,15 @@ fn features(object: &Value, errors: &mut FieldErrors) {
     };
     for (i, name) in all.iter().enumerate() {
         if name.len() > names::SUBDOMAIN_BYTES_MAX || !is_name(name) {
-            let why = format!("invalid feature name {name:?}: must be names such as MyFeature/mySubFeature");
-            errors.push(FieldError::invalid(path.index(i), *name, why));
+            let detail =
+                format!("invalid feature name {name:?}: must be names such as MyFeature/mySubFeature");
+            errors.push(FieldError::invalid(path.index(i), *name, detail));
         }
         match all.get(i + 1) {
             Some(next) if next == name => errors.push(FieldError::duplicate(path.index(i + 1), *next)),
             Some(next) if next < name => {
-                let why = "list must be sorted alphabetically";
-                errors.push(FieldError::invalid(path.index(i + 1), *next, why));
+                let detail = "list must be sorted alphabetically";
+                errors.push(FieldError::invalid(path.index(i + 1), *next, detail));
             }
             _ => {}
         }
@@ -164,43 +165,43 @@ fn features(object: &Value, errors: &mut FieldErrors) {
 fn annotations(object: &Value, errors: &mut FieldErrors) {
     let metadata = FieldPath::new("metadata");
     let path = metadata.child("annotations");
-    match said(object, TAINTS, "[]v1.Taint") {
+    match json_annotation(object, TAINTS, "[]v1.Taint") {
         Ok(all) => {
             let all = all.as_array().map(Vec::as_slice).unwrap_or_default();
             taints(all, &path.child(TAINTS), errors);
         }
-        Err(why) => errors.push(FieldError::invalid(path, TAINTS, why)),
+        Err(detail) => errors.push(FieldError::invalid(path, TAINTS, detail)),
     }
-    match said(object, AVOIDED, "v1.AvoidPods") {
+    match json_annotation(object, PREFER_AVOID_PODS, "v1.AvoidPods") {
         Ok(avoided) => {
-            let path = path.child(AVOIDED);
+            let path = path.child(PREFER_AVOID_PODS);
             for (i, entry) in list(&avoided, "preferAvoidPods").iter().enumerate() {
                 let item = path.index(i);
                 let signature = item.child("PodSignature");
                 if !has(entry, "podSignature.podController") {
                     errors.push(FieldError::required(signature, ""));
                 } else if !flag(entry, "podSignature.podController.controller") {
-                    let place = format!("{signature}.PodController.Controller");
-                    errors.push(FieldError::invalid(place, false, "must point to a controller"));
+                    let at_field = format!("{signature}.PodController.Controller");
+                    errors.push(FieldError::invalid(at_field, false, "must point to a controller"));
                 }
             }
         }
-        Err(why) => errors.push(FieldError::invalid(path.child("AvoidPods"), AVOIDED, why)),
+        Err(detail) => errors.push(FieldError::invalid(path.child("AvoidPods"), PREFER_AVOID_PODS, detail)),
     }
 }
 
 /// What an annotation says, which is a list or an object as its Go type `of` is; nothing if it is not there.
-fn said(object: &Value, name: &str, of: &str) -> Result<Value, String> {
+fn json_annotation(object: &Value, name: &str, go_type: &str) -> Result<Value, String> {
     let text = meta::annotation(object, name).unwrap_or_default();
     if text.is_empty() {
         return Ok(Value::Null);
     }
-    let (said, _) = json_document(text.as_bytes())?;
-    let fits = if of.starts_with("[]") { said.is_array() } else { said.is_object() };
-    if fits || said.is_null() {
-        return Ok(said);
+    let (parsed, _) = json_document(text.as_bytes())?;
+    let fits = if go_type.starts_with("[]") { parsed.is_array() } else { parsed.is_object() };
+    if fits || parsed.is_null() {
+        return Ok(parsed);
     }
-    Err(format!("json: cannot unmarshal {} into Go value of type {of}", go_name(&said)))
+    Err(format!("json: cannot unmarshal {} into Go value of type {go_type}", go_name(&parsed)))
 }
 
 fn taints(all: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
@@ -208,12 +209,18 @@ fn taints(all: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, taint) in all.iter().enumerate() {
         let item = path.index(i);
         let (key, effect, value) = (text(taint, "key"), text(taint, "effect"), text(taint, "value"));
-        check::all(key, names::qualified_name(key), &item.child("key"), errors);
+        check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
         let messages = names::label_value(value);
         if !messages.is_empty() {
             errors.push(FieldError::invalid(item.child("value"), value, messages.join(";")));
         }
-        check::enumerated(taint, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], &item, errors);
+        check::required_one_of(
+            taint,
+            "effect",
+            &["NoSchedule", "PreferNoSchedule", "NoExecute"],
+            &item,
+            errors,
+        );
         if !seen.insert((key, effect)) {
             let mut error = FieldError::duplicate(item, taint.clone());
             error.detail = "taints must be unique by key and effect pair".to_owned();
@@ -222,7 +229,7 @@ fn taints(all: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-fn amounts(object: &Value, errors: &mut FieldErrors) {
+fn resources(object: &Value, errors: &mut FieldErrors) {
     let status = FieldPath::new("status");
     for kind in ["capacity", "allocatable"] {
         let path = status.child(kind);
@@ -236,20 +243,20 @@ fn addresses(object: &Value, errors: &mut FieldErrors) {
     let status = FieldPath::new("status");
     let path = status.child("addresses");
     let all = list(object, "status.addresses");
-    for (i, address) in check::repeated(all).into_iter().map(|i| (i, &all[i])) {
+    for (i, address) in check::duplicate_indices(all).into_iter().map(|i| (i, &all[i])) {
         errors.push(FieldError::duplicate(path.index(i), address.clone()));
     }
 }
 
 /// A node's pod range and the list of its ranges are one field with two names. Where they differ, the
 /// older one counts.
-fn cidrs(spec: &mut Value) {
+fn sync_pod_cidrs(spec: &mut Value) {
     let Some(spec) = spec.as_object_mut() else { return };
-    let alone = spec.get("podCIDR").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let single = spec.get("podCIDR").and_then(Value::as_str).unwrap_or_default().to_owned();
     let first = spec.get("podCIDRs").and_then(|l| l.get(0)).cloned().unwrap_or_default();
-    if !alone.is_empty() && first != *alone {
-        spec.insert("podCIDRs".to_owned(), Value::Array(vec![alone.into()]));
-    } else if alone.is_empty() && !first.is_null() {
+    if !single.is_empty() && first != *single {
+        spec.insert("podCIDRs".to_owned(), Value::Array(vec![single.into()]));
+    } else if single.is_empty() && !first.is_null() {
         spec.insert("podCIDR".to_owned(), first);
     }
 }
@@ -283,14 +290,14 @@ mod tests {
                 vec!["metadata.taints[1]"],
             ),
             (
-                json!({"metadata": {"annotations": { TAINTS: r#"[{"key": "a"}]"#, AVOIDED: "[]" }}}),
+                json!({"metadata": {"annotations": { TAINTS: r#"[{"key": "a"}]"#, PREFER_AVOID_PODS: "[]" }}}),
                 vec![
                     "metadata.annotations.scheduler.alpha.kubernetes.io/taints[0].effect",
                     "metadata.annotations.AvoidPods",
                 ],
             ),
             (
-                json!({"metadata": {"annotations": { TAINTS: "{", AVOIDED: r#"{"preferAvoidPods": [{}]}"# }}}),
+                json!({"metadata": {"annotations": { TAINTS: "{", PREFER_AVOID_PODS: r#"{"preferAvoidPods": [{}]}"# }}}),
                 vec![
                     "metadata.annotations",
                     "metadata.annotations.scheduler.alpha.kubernetes.io/preferAvoidPods[0].PodSignature",

@@ -19,12 +19,12 @@ impl Kind for PodDisruptionBudget {
                 "MaxUnavailable": at(spec, "maxUnavailable"),
                 "UnhealthyPodEvictionPolicy": at(spec, "unhealthyPodEvictionPolicy"),
             });
-            let why = "minAvailable and maxUnavailable cannot be both set";
-            errors.push(FieldError::invalid(path, shown, why));
+            let detail = "minAvailable and maxUnavailable cannot be both set";
+            errors.push(FieldError::invalid(path, shown, detail));
         }
         for name in ["minAvailable", "maxUnavailable"] {
             check::count_or_percent(at(spec, name), &path.child(name), errors);
-            deployment::at_most_all(at(spec, name), &path.child(name), errors);
+            deployment::at_most_100_percent(at(spec, name), &path.child(name), errors);
         }
         selector::validate(at(spec, "selector"), &path.child("selector"), errors);
         let known = ["AlwaysAllow", "IfHealthyBudget"];

@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::persistentvolumeclaim::{OLD_CLASS, access_modes};
+use super::persistentvolumeclaim::{BETA_CLASS_ANNOTATION, access_modes};
 use super::{Kind, ValidationStep, check, pod, resource};
 use crate::view::{at, entries, has, list, list_mut, map, object_mut, text};
 
@@ -12,7 +12,7 @@ mod sources;
 /// How a volume is mounted, as before there was a field for it.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 /// Labels of nodes that have got better names.
-const RENAMED: [(&str, &str); 5] = [
+const BETA_TO_GA_LABELS: [(&str, &str); 5] = [
     ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
     ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
     ("beta.kubernetes.io/os", "kubernetes.io/os"),
@@ -24,7 +24,7 @@ const RENAMED: [(&str, &str); 5] = [
 pub(super) struct PersistentVolume;
 
 impl Kind for PersistentVolume {
-    fn identify(&self, object: &mut Value) {
+    fn derive_from_identity(&self, object: &mut Value) {
         let now = meta::creation_timestamp(object).unwrap_or_default().to_owned();
         if let (false, Some(status)) = (now.is_empty(), object_mut(object, "status")) {
             status.insert("lastPhaseTransitionTime".to_owned(), now.into());
@@ -48,12 +48,17 @@ impl Kind for PersistentVolume {
         }
         sources::validate(object, &path, errors);
         if is_root(text(spec, "hostPath.path")) && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
-            let why = "may not be 'recycle' for a hostPath mount of '/'";
-            errors.push(FieldError::forbidden(path.child("persistentVolumeReclaimPolicy"), why));
+            let detail = "may not be 'recycle' for a hostPath mount of '/'";
+            errors.push(FieldError::forbidden(path.child("persistentVolumeReclaimPolicy"), detail));
         }
         let class = text(spec, "storageClassName");
         if !class.is_empty() {
-            check::all(class, names::dns1123_subdomain(class), &path.child("storageClassName"), errors);
+            check::report_invalid(
+                class,
+                names::dns1123_subdomain(class),
+                &path.child("storageClassName"),
+                errors,
+            );
         }
         check::one_of(spec, "volumeMode", &["Block", "Filesystem"], &path, errors);
         attributes_class(spec, &path, errors);
@@ -67,23 +72,23 @@ impl Kind for PersistentVolume {
         mount_options(new, errors);
         let (after, before) = (at(new, "spec"), at(old, "spec"));
         if !sources::are_unchanged(after, before) {
-            let why = "spec.persistentvolumesource is immutable after creation";
-            errors.push(FieldError::forbidden("spec.persistentvolumesource", why));
+            let detail = "spec.persistentvolumesource is immutable after creation";
+            errors.push(FieldError::forbidden("spec.persistentvolumesource", detail));
         }
         // These two are told without `spec`, as by kube-apiserver.
         check::immutable(after, before, "volumeMode", errors);
         if has(before, "nodeAffinity") {
-            nodes(at(after, "nodeAffinity"), at(before, "nodeAffinity"), errors);
+            node_affinity_update(at(after, "nodeAffinity"), at(before, "nodeAffinity"), errors);
         }
         let class = "volumeAttributesClassName";
         if has(before, class) && !has(after, class) {
-            let why = "update from non-nil value to nil is forbidden";
-            errors.push(FieldError::forbidden(format!("spec.{class}"), why));
+            let detail = "update from non-nil value to nil is forbidden";
+            errors.push(FieldError::forbidden(format!("spec.{class}"), detail));
         }
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_TWICE
+        ValidationStep::AS_CREATE_TWICE
     }
 
     fn has_status(&self) -> bool {
@@ -92,9 +97,9 @@ impl Kind for PersistentVolume {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let mut out = Vec::new();
-        if meta::annotation(object, OLD_CLASS).is_some() {
+        if meta::annotation(object, BETA_CLASS_ANNOTATION).is_some() {
             out.push(format!(
-                "metadata.annotations[{OLD_CLASS}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
+                "metadata.annotations[{BETA_CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
             ));
         }
         if text(object, "spec.persistentVolumeReclaimPolicy") == "Recycle" {
@@ -105,11 +110,11 @@ impl Kind for PersistentVolume {
         }
         let terms = FieldPath::new("spec.nodeAffinity.required.nodeSelectorTerms");
         for (i, term) in list(object, "spec.nodeAffinity.required.nodeSelectorTerms").iter().enumerate() {
-            pod::term_labels(term, &terms.index(i), &mut out);
+            pod::node_term_warnings(term, &terms.index(i), &mut out);
         }
-        for (source, why) in pod::OLD_VOLUMES {
+        for (source, detail) in pod::DEPRECATED_VOLUMES {
             if has(at(object, "spec"), source) {
-                out.push(format!("spec.{source}: {why}"));
+                out.push(format!("spec.{source}: {detail}"));
             }
         }
         out
@@ -127,34 +132,36 @@ fn capacity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     for (name, value) in entries(spec, "capacity") {
         let item = path.key(name);
-        resource::basic(value, &item, errors);
+        resource::not_negative(value, &item, errors);
         resource::positive(value, &item, errors);
     }
 }
 
 /// Not all sorts of volumes can be mounted with options.
 fn mount_options(object: &Value, errors: &mut FieldErrors) {
-    if meta::annotation(object, MOUNT_OPTIONS).is_some() && !sources::take_mount_options(at(object, "spec")) {
-        let why = "may not specify mount options for this volume type";
-        errors.push(FieldError::forbidden(format!("metadata.annotations.{MOUNT_OPTIONS}"), why));
+    if meta::annotation(object, MOUNT_OPTIONS).is_some()
+        && !sources::supports_mount_options(at(object, "spec"))
+    {
+        let detail = "may not specify mount options for this volume type";
+        errors.push(FieldError::forbidden(format!("metadata.annotations.{MOUNT_OPTIONS}"), detail));
     }
 }
 
 /// The nodes of a volume stay, but their labels may be called by their new names.
-fn nodes(after: &Value, before: &Value, errors: &mut FieldErrors) {
+fn node_affinity_update(after: &Value, before: &Value, errors: &mut FieldErrors) {
     let terms = "required.nodeSelectorTerms";
     let mut renamed = before.clone();
     for (i, term) in list_mut(&mut renamed, terms).iter_mut().enumerate() {
         let now = list(after, terms).get(i).map(|term| list(term, "matchExpressions")).unwrap_or_default();
         for (old, new) in list_mut(term, "matchExpressions").iter_mut().zip(now) {
-            if RENAMED.contains(&(text(old, "key"), text(new, "key"))) {
+            if BETA_TO_GA_LABELS.contains(&(text(old, "key"), text(new, "key"))) {
                 old["key"] = new["key"].clone();
             }
         }
     }
     if renamed != *after {
-        let why = "field is immutable, except for updating from beta label to GA";
-        errors.push(FieldError::invalid("nodeAffinity", after.clone(), why));
+        let detail = "field is immutable, except for updating from beta label to GA";
+        errors.push(FieldError::invalid("nodeAffinity", after.clone(), detail));
     }
 }
 
@@ -162,15 +169,16 @@ fn attributes_class(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
     if !has(spec, "volumeAttributesClassName") {
         return;
     }
-    let (class, place) = (text(spec, "volumeAttributesClassName"), path.child("volumeAttributesClassName"));
+    let (class, at_field) =
+        (text(spec, "volumeAttributesClassName"), path.child("volumeAttributesClassName"));
     if class.is_empty() {
-        errors.push(FieldError::required(place, "an empty string is disallowed"));
+        errors.push(FieldError::required(at_field, "an empty string is disallowed"));
     } else {
-        check::all(class, names::dns1123_subdomain(class), &place, errors);
+        check::report_invalid(class, names::dns1123_subdomain(class), &at_field, errors);
     }
     if !has(spec, "csi") {
-        let why = "has to be specified when using volumeAttributesClassName";
-        errors.push(FieldError::required(path.child("csi"), why));
+        let detail = "has to be specified when using volumeAttributesClassName";
+        errors.push(FieldError::required(path.child("csi"), detail));
     }
 }
 
@@ -183,7 +191,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn told(spec: Value) -> Vec<String> {
+    fn errors_of(spec: Value) -> Vec<String> {
         let mut errors = FieldErrors::new();
         PersistentVolume.validate(&json!({ "spec": spec }), &mut errors);
         errors.iter().map(|e| e.path.clone()).collect()
@@ -213,11 +221,11 @@ mod tests {
             ),
         ];
         for (spec, expected) in rows {
-            assert_eq!(told(spec.clone()), expected, "{spec}");
+            assert_eq!(errors_of(spec.clone()), expected, "{spec}");
         }
         let mut recycled = with("hostPath", json!({"path": "//"}));
         recycled["persistentVolumeReclaimPolicy"] = json!("Recycle");
-        assert_eq!(told(recycled), ["spec.persistentVolumeReclaimPolicy"]);
+        assert_eq!(errors_of(recycled), ["spec.persistentVolumeReclaimPolicy"]);
     }
 
     #[test]
@@ -241,7 +249,7 @@ mod tests {
         let old = affinity("failure-domain.beta.kubernetes.io/zone", "a");
         let told = |new: Value| {
             let mut errors = FieldErrors::new();
-            nodes(&new, &old, &mut errors);
+            node_affinity_update(&new, &old, &mut errors);
             errors.len()
         };
         let zone = "topology.kubernetes.io/zone";

@@ -7,13 +7,13 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
 use super::{Kind, ValidationStep, check, metadata, resource, selector};
-use crate::view::{at, entries, get_mut, has, keep, list, text};
+use crate::view::{at, entries, get_mut, has, list, restore_field, text};
 
 /// The annotation that was a claim's storage class once.
-pub(super) const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+pub(super) const BETA_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 /// How far the growth of a claim has come.
-const RESIZES: [&str; 5] = [
+const RESIZE_STATUSES: [&str; 5] = [
     "ControllerResizeInProgress",
     "ControllerResizeInfeasible",
     "NodeResizeInProgress",
@@ -43,13 +43,13 @@ pub(super) struct PersistentVolumeClaim;
 impl Kind for PersistentVolumeClaim {
     fn prepare_create(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec") {
-            data_sources(spec, &Value::Null);
+            sync_data_sources(spec, &Value::Null);
         }
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         if let Some(spec) = new.get_mut("spec") {
-            data_sources(spec, at(old, "spec"));
+            sync_data_sources(spec, at(old, "spec"));
         }
     }
 
@@ -58,18 +58,19 @@ impl Kind for PersistentVolumeClaim {
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        let (before, after) = (meta::annotation(old, OLD_CLASS), meta::annotation(new, OLD_CLASS));
-        if before != after && !(after.is_none() && takes_class_of_annotation(new, old)) {
-            let place = format!("metadata.annotations.{OLD_CLASS}");
-            errors.push(FieldError::invalid(place, after.unwrap_or_default(), check::IMMUTABLE));
+        let (before, after) =
+            (meta::annotation(old, BETA_CLASS_ANNOTATION), meta::annotation(new, BETA_CLASS_ANNOTATION));
+        if before != after && !(after.is_none() && migrates_class_annotation(new, old)) {
+            let at_field = format!("metadata.annotations.{BETA_CLASS_ANNOTATION}");
+            errors.push(FieldError::invalid(at_field, after.unwrap_or_default(), check::IMMUTABLE));
         }
-        if fixed(new, old) != *at(old, "spec") {
-            let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
-            errors.push(FieldError::forbidden("spec", why));
+        if mask_mutable_fields(new, old) != *at(old, "spec") {
+            let detail = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
+            errors.push(FieldError::forbidden("spec", detail));
         }
         if is_too_small(new, old) {
-            let why = "field can not be less than status.capacity";
-            errors.push(FieldError::forbidden("spec.resources.requests.storage", why));
+            let detail = "field can not be less than status.capacity";
+            errors.push(FieldError::forbidden("spec.resources.requests.storage", detail));
         }
         // Told without `spec`, as by kube-apiserver.
         check::immutable(at(new, "spec"), at(old, "spec"), "volumeMode", errors);
@@ -79,10 +80,10 @@ impl Kind for PersistentVolumeClaim {
             && at(new, class) != at(old, class)
         {
             let empty = if has(new, class) { "empty string" } else { "nil" };
-            let why = format!(
+            let detail = format!(
                 "update to {empty} is forbidden when status.currentVolumeAttributesClassName is not nil"
             );
-            errors.push(FieldError::forbidden(class, why));
+            errors.push(FieldError::forbidden(class, detail));
         }
     }
 
@@ -91,7 +92,7 @@ impl Kind for PersistentVolumeClaim {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_AND_CHANGED
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 
     fn has_status(&self) -> bool {
@@ -100,26 +101,26 @@ impl Kind for PersistentVolumeClaim {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let mut out = Vec::new();
-        if meta::annotation(object, OLD_CLASS).is_some() {
+        if meta::annotation(object, BETA_CLASS_ANNOTATION).is_some() {
             out.push(format!(
-                "metadata.annotations[{OLD_CLASS}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
+                "metadata.annotations[{BETA_CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
             ));
         }
-        out.extend(fractions(at(object, "spec"), "spec"));
+        out.extend(fractional_byte_warnings(at(object, "spec"), "spec"));
         out
     }
 }
 
 /// What a client should be warned of that asks for parts of a byte by the claim spec at `place`.
-pub(super) fn fractions(spec: &Value, place: impl Display) -> Vec<String> {
+pub(super) fn fractional_byte_warnings(spec: &Value, at_field: impl Display) -> Vec<String> {
     let resources = at(spec, "resources");
-    let told = ["requests", "limits"].into_iter().filter_map(|kind| {
+    let reported = ["requests", "limits"].into_iter().filter_map(|kind| {
         let amount = size(resources, kind).filter(|size| !size.is_integer())?;
         Some(format!(
-            "{place}.resources.{kind}[storage]: fractional byte value \"{amount}\" is invalid, must be an integer"
+            "{at_field}.resources.{kind}[storage]: fractional byte value \"{amount}\" is invalid, must be an integer"
         ))
     });
-    told.collect()
+    reported.collect()
 }
 
 /// Finds what is wrong with the claim that a pod makes for itself.
@@ -135,8 +136,8 @@ pub(super) fn validate_template(source: &Value, path: &FieldPath<'_>, errors: &m
     metadata::labels(metadata, &at_metadata, errors);
     for name in NOT_IN_TEMPLATES.into_iter().filter(|name| has(metadata, name)) {
         // One is told under another name, as by kube-apiserver.
-        let place = at_metadata.child(if name == "uid" { "uID" } else { name });
-        errors.push(FieldError::forbidden(place, "cannot be set for an ephemeral volume"));
+        let at_field = at_metadata.child(if name == "uid" { "uID" } else { name });
+        errors.push(FieldError::forbidden(at_field, "cannot be set for an ephemeral volume"));
     }
     validate_spec(at(template, "spec"), &path.child("spec"), errors);
 }
@@ -144,8 +145,8 @@ pub(super) fn validate_template(source: &Value, path: &FieldPath<'_>, errors: &m
 /// Finds what is wrong with the spec of a claim.
 pub(super) fn validate_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if list(spec, "accessModes").is_empty() {
-        let why = "at least 1 access mode is required";
-        errors.push(FieldError::required(path.child("accessModes"), why));
+        let detail = "at least 1 access mode is required";
+        errors.push(FieldError::required(path.child("accessModes"), detail));
     }
     selector::validate(at(spec, "selector"), &path.child("selector"), errors);
     known_modes(spec, path, errors);
@@ -156,19 +157,29 @@ pub(super) fn validate_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Fie
     }
     let class = text(spec, "storageClassName");
     if !class.is_empty() {
-        check::all(class, names::dns1123_subdomain(class), &path.child("storageClassName"), errors);
+        check::report_invalid(
+            class,
+            names::dns1123_subdomain(class),
+            &path.child("storageClassName"),
+            errors,
+        );
     }
     check::one_of(spec, "volumeMode", &["Block", "Filesystem"], path, errors);
     for name in ["dataSource", "dataSourceRef"].into_iter().filter(|name| has(spec, name)) {
         data_source(at(spec, name), &path.child(name), errors);
     }
     if !is_same_source(at(spec, "dataSource"), at(spec, "dataSourceRef")) {
-        let place = path.child("dataSource").to_string();
-        errors.push(FieldError::invalid(path, place, "must match dataSourceRef"));
+        let at_field = path.child("dataSource").to_string();
+        errors.push(FieldError::invalid(path, at_field, "must match dataSourceRef"));
     }
     let class = text(spec, "volumeAttributesClassName");
     if !class.is_empty() {
-        check::all(class, names::dns1123_subdomain(class), &path.child("volumeAttributesClassName"), errors);
+        check::report_invalid(
+            class,
+            names::dns1123_subdomain(class),
+            &path.child("volumeAttributesClassName"),
+            errors,
+        );
     }
 }
 
@@ -176,31 +187,31 @@ fn validate_status(status: &Value, errors: &mut FieldErrors) {
     let path = FieldPath::new("status");
     let capacity = path.child("capacity");
     for (name, size) in entries(status, "capacity") {
-        resource::basic(size, &capacity.key(name), errors);
+        resource::not_negative(size, &capacity.key(name), errors);
     }
     // Told in the singular, as by kube-apiserver.
-    let place = path.child("allocatedResourceStatus");
-    for (name, told) in entries(status, "allocatedResourceStatuses") {
-        is_storage(name, &place, errors);
-        if !told.as_str().is_some_and(|told| RESIZES.contains(&told)) {
-            errors.push(FieldError::not_supported(place, name.as_str(), &RESIZES));
+    let at_field = path.child("allocatedResourceStatus");
+    for (name, reported) in entries(status, "allocatedResourceStatuses") {
+        resource_name(name, &at_field, errors);
+        if !reported.as_str().is_some_and(|reported| RESIZE_STATUSES.contains(&reported)) {
+            errors.push(FieldError::not_supported(at_field, name.as_str(), &RESIZE_STATUSES));
         }
     }
-    let place = path.child("allocatedResources");
+    let at_field = path.child("allocatedResources");
     for (name, size) in entries(status, "allocatedResources") {
-        if is_storage(name, &place, errors) {
-            resource::basic(size, &place.key(name), errors);
+        if resource_name(name, &at_field, errors) {
+            resource::not_negative(size, &at_field.key(name), errors);
         }
     }
 }
 
 /// Of Kubernetes' own resources a claim gets storage only.
-fn is_storage(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
+fn resource_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
     let (messages, before) = (names::qualified_name(name), errors.len());
     if messages.is_empty() && resource::is_native(name) && name != "storage" {
         errors.push(FieldError::not_supported(path, name, &["storage"]));
     }
-    check::all(name, messages, path, errors);
+    check::report_invalid(name, messages, path, errors);
     errors.len() == before
 }
 
@@ -229,11 +240,11 @@ fn data_source(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let kind = check::required(source, "kind", path, errors);
     let group = text(source, "apiGroup");
     if group.is_empty() && kind != "PersistentVolumeClaim" {
-        let why = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
-        errors.push(FieldError::invalid(path, kind, why));
+        let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
+        errors.push(FieldError::invalid(path, kind, detail));
     }
     if !group.is_empty() {
-        check::all(group, names::dns1123_subdomain(group), &path.child("apiGroup"), errors);
+        check::report_invalid(group, names::dns1123_subdomain(group), &path.child("apiGroup"), errors);
     }
 }
 
@@ -245,11 +256,12 @@ fn is_same_source(one: &Value, other: &Value) -> bool {
 
 /// The two names of where the first content comes from say the same; the older one knows claims
 /// and snapshots only.
-fn data_sources(spec: &mut Value, old: &Value) {
+fn sync_data_sources(spec: &mut Value, old: &Value) {
     let Some(spec) = spec.as_object_mut() else { return };
     // Content of other namespaces is not offered.
-    let is_foreign = spec.get("dataSourceRef").is_some_and(|source| !text(source, "namespace").is_empty());
-    if is_foreign && !has(old, "dataSourceRef") {
+    let is_cross_namespace =
+        spec.get("dataSourceRef").is_some_and(|source| !text(source, "namespace").is_empty());
+    if is_cross_namespace && !has(old, "dataSourceRef") {
         spec.remove("dataSourceRef");
     }
     let is_classic = |source: &Value| {
@@ -270,29 +282,31 @@ fn data_sources(spec: &mut Value, old: &Value) {
 }
 
 /// The new spec, but for what may change.
-fn fixed(new: &Value, old: &Value) -> Value {
+fn mask_mutable_fields(new: &Value, old: &Value) -> Value {
     let mut spec = at(new, "spec").clone();
     let before = at(old, "spec");
     if text(before, "volumeName").is_empty() {
-        keep(&mut spec, before, "volumeName");
+        restore_field(&mut spec, before, "volumeName");
     }
-    let had_class = has(before, "storageClassName") || meta::annotation(old, OLD_CLASS).is_some();
-    if !had_class || takes_class_of_annotation(new, old) {
-        keep(&mut spec, before, "storageClassName");
+    let had_class = has(before, "storageClassName") || meta::annotation(old, BETA_CLASS_ANNOTATION).is_some();
+    if !had_class || migrates_class_annotation(new, old) {
+        restore_field(&mut spec, before, "storageClassName");
     }
     if text(old, "status.phase") == "Bound" {
-        keep(&mut spec, before, "volumeAttributesClassName");
+        restore_field(&mut spec, before, "volumeAttributesClassName");
         if let Some(requests) = get_mut(&mut spec, "resources.requests") {
-            keep(requests, at(before, "resources.requests"), "storage");
+            restore_field(requests, at(before, "resources.requests"), "storage");
         }
     }
     spec
 }
 
 /// Whether the claim names its class by the field now, and by the annotation alone before.
-fn takes_class_of_annotation(new: &Value, old: &Value) -> bool {
+fn migrates_class_annotation(new: &Value, old: &Value) -> bool {
     let class = "spec.storageClassName";
-    !has(old, class) && has(new, class) && meta::annotation(old, OLD_CLASS) == Some(text(new, class))
+    !has(old, class)
+        && has(new, class)
+        && meta::annotation(old, BETA_CLASS_ANNOTATION) == Some(text(new, class))
 }
 
 fn size(object: &Value, path: &str) -> Option<Quantity> {
@@ -301,7 +315,7 @@ fn size(object: &Value, path: &str) -> Option<Quantity> {
 
 /// Whether the claim wants less than it wanted, and no more than it already has.
 fn is_too_small(new: &Value, old: &Value) -> bool {
-    let of = |object: &Value, place: &str| size(object, place).unwrap_or(Quantity::ZERO);
+    let of = |object: &Value, at_field: &str| size(object, at_field).unwrap_or(Quantity::ZERO);
     let (after, before) = (of(new, "spec.resources.requests"), of(old, "spec.resources.requests"));
     after < before && after <= of(old, "status.capacity")
 }
@@ -320,7 +334,7 @@ mod tests {
 
     #[test]
     fn claims_say_how_much_and_how() {
-        let told = |object: Value| {
+        let reported = |object: Value| {
             let mut errors = FieldErrors::new();
             PersistentVolumeClaim.validate(&object, &mut errors);
             errors.iter().map(|e| e.path.clone()).collect::<Vec<_>>()
@@ -334,13 +348,13 @@ mod tests {
             (claim(json!({"dataSourceRef": {"kind": "Tape", "name": "x"}})), vec!["spec.dataSourceRef"]),
         ];
         for (object, expected) in rows {
-            assert_eq!(told(object.clone()), expected, "{object}");
+            assert_eq!(reported(object.clone()), expected, "{object}");
         }
     }
 
     #[test]
     fn only_bound_claims_grow() {
-        let told = |new: &Value, old: &Value| {
+        let reported = |new: &Value, old: &Value| {
             let mut errors = FieldErrors::new();
             PersistentVolumeClaim.validate_update(new, old, &mut errors);
             errors.iter().map(|e| e.path.clone()).collect::<Vec<_>>()
@@ -350,30 +364,30 @@ mod tests {
         bound["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
         let grown = claim(json!({"resources": {"requests": {"storage": "2Gi"}}}));
         let less = claim(json!({"resources": {"requests": {"storage": "512Mi"}}}));
-        assert_eq!(told(&grown, &old), ["spec"]);
-        assert!(told(&grown, &bound).is_empty());
-        assert_eq!(told(&less, &bound), ["spec.resources.requests.storage"]);
-        assert!(told(&claim(json!({"volumeName": "v", "storageClassName": "c"})), &old).is_empty());
-        assert_eq!(told(&claim(json!({"volumeMode": "Block"})), &old), ["spec", "volumeMode"]);
+        assert_eq!(reported(&grown, &old), ["spec"]);
+        assert!(reported(&grown, &bound).is_empty());
+        assert_eq!(reported(&less, &bound), ["spec.resources.requests.storage"]);
+        assert!(reported(&claim(json!({"volumeName": "v", "storageClassName": "c"})), &old).is_empty());
+        assert_eq!(reported(&claim(json!({"volumeMode": "Block"})), &old), ["spec", "volumeMode"]);
     }
 
     #[test]
     fn classes_are_given_once() {
-        let told = |new: Value, old: Value| {
+        let reported = |new: Value, old: Value| {
             let mut errors = FieldErrors::new();
             PersistentVolumeClaim.validate_update(&new, &old, &mut errors);
             errors.iter().map(|e| e.path.clone()).collect::<Vec<_>>()
         };
         let mut annotated = claim(json!({}));
-        annotated["metadata"] = json!({"annotations": { OLD_CLASS: "a" }});
-        assert!(told(claim(json!({"storageClassName": "a"})), annotated.clone()).is_empty());
-        let place = format!("metadata.annotations.{OLD_CLASS}");
-        assert_eq!(told(claim(json!({"storageClassName": "b"})), annotated), [&place, "spec"]);
+        annotated["metadata"] = json!({"annotations": { BETA_CLASS_ANNOTATION: "a" }});
+        assert!(reported(claim(json!({"storageClassName": "a"})), annotated.clone()).is_empty());
+        let at_field = format!("metadata.annotations.{BETA_CLASS_ANNOTATION}");
+        assert_eq!(reported(claim(json!({"storageClassName": "b"})), annotated), [&at_field, "spec"]);
         let mut bound = claim(json!({"volumeAttributesClassName": "gold"}));
         bound["status"] = json!({"phase": "Bound"});
-        assert!(told(claim(json!({})), bound.clone()).is_empty(), "it never had the class");
+        assert!(reported(claim(json!({})), bound.clone()).is_empty(), "it never had the class");
         bound["status"]["currentVolumeAttributesClassName"] = json!("gold");
-        assert_eq!(told(claim(json!({})), bound), ["spec.volumeAttributesClassName"]);
+        assert_eq!(reported(claim(json!({})), bound), ["spec.volumeAttributesClassName"]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ const ANNOTATIONS_MAX: usize = 20;
 /// Bytes of the expression of an audit annotation.
 const ANNOTATION_BYTES_MAX: usize = 5 * 1024;
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
-const MUTABLE: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
+const MUTATING_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
 /// Words that cannot be names in expressions.
 const RESERVED: [&str; 21] = [
     "true",
@@ -84,12 +84,12 @@ impl Kind for Policy {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old)
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW
+        ValidationStep::AS_CREATE
     }
 }
 
@@ -102,16 +102,16 @@ fn common(spec: &Value, mutating: bool, path: &FieldPath<'_>, errors: &mut Field
     if has(spec, "paramKind") {
         parameter_kind(at(spec, "paramKind"), &path.child("paramKind"), errors);
     }
-    let (chosen, at_chosen) = (at(spec, "matchConstraints"), path.child("matchConstraints"));
-    if chosen.is_null() {
-        errors.push(FieldError::required(at_chosen, ""));
+    let (constraints, at_constraints) = (at(spec, "matchConstraints"), path.child("matchConstraints"));
+    if constraints.is_null() {
+        errors.push(FieldError::required(at_constraints, ""));
     } else {
-        match_rules::match_resources(chosen, &at_chosen, errors);
-        if list(chosen, "resourceRules").is_empty() {
-            errors.push(FieldError::required(at_chosen.child("resourceRules"), ""));
+        match_rules::match_resources(constraints, &at_constraints, errors);
+        if list(constraints, "resourceRules").is_empty() {
+            errors.push(FieldError::required(at_constraints.child("resourceRules"), ""));
         }
         if mutating {
-            mutable(chosen, &at_chosen, errors);
+            mutating_operations(constraints, &at_constraints, errors);
         }
     }
     let known = DeclaredVariables::request(has(spec, "paramKind"));
@@ -137,27 +137,27 @@ fn parameter_kind(kind: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     match split_api_version(api_version) {
         _ if api_version.is_empty() => errors.push(FieldError::required(at_version, "")),
         None => {
-            let why = format!("unexpected GroupVersion string: {api_version}");
-            errors.push(FieldError::invalid(at_version, api_version, why));
+            let detail = format!("unexpected GroupVersion string: {api_version}");
+            errors.push(FieldError::invalid(at_version, api_version, detail));
         }
         Some((group, version)) => {
-            let why = if group.is_empty() { Vec::new() } else { names::dns1123_subdomain(group) };
-            if !why.is_empty() {
-                errors.push(FieldError::invalid(at_version, group, why.join(",")));
+            let detail = if group.is_empty() { Vec::new() } else { names::dns1123_subdomain(group) };
+            if !detail.is_empty() {
+                errors.push(FieldError::invalid(at_version, group, detail.join(",")));
             }
-            let why = names::dns1035_label(version);
+            let detail = names::dns1035_label(version);
             if version.is_empty() {
                 errors.push(FieldError::invalid(at_version, api_version, "version must be specified"));
-            } else if !why.is_empty() {
-                errors.push(FieldError::invalid(at_version, version, why.join(",")));
+            } else if !detail.is_empty() {
+                errors.push(FieldError::invalid(at_version, version, detail.join(",")));
             }
         }
     }
     let name = check::required(kind, "kind", path, errors);
-    let why = names::dns1035_label(&name.to_lowercase());
-    if !name.is_empty() && !why.is_empty() {
-        let why = format!("may have mixed case, but should otherwise match: {}", why.join(","));
-        errors.push(FieldError::invalid(path.child("kind"), name, why));
+    let detail = names::dns1035_label(&name.to_lowercase());
+    if !name.is_empty() && !detail.is_empty() {
+        let detail = format!("may have mixed case, but should otherwise match: {}", detail.join(","));
+        errors.push(FieldError::invalid(path.child("kind"), name, detail));
     }
 }
 
@@ -171,18 +171,18 @@ fn validations(
     let (all, annotations) = (list(spec, "validations"), list(spec, "auditAnnotations"));
     let (at_all, at_annotations) = (path.child("validations"), path.child("auditAnnotations"));
     if all.is_empty() && annotations.is_empty() {
-        let why = "validations or auditAnnotations must contain at least one item";
-        errors.push(FieldError::required(at_all, why));
-        errors.push(FieldError::required(at_annotations, why));
+        let detail = "validations or auditAnnotations must contain at least one item";
+        errors.push(FieldError::required(at_all, detail));
+        errors.push(FieldError::required(at_annotations, detail));
         return;
     }
-    let known_to_message = known.clone().without_authorizer();
+    let message_variables = known.clone().without_authorizer();
     for (i, one) in all.iter().enumerate() {
-        validation(one, known, &known_to_message, &at_all.index(i), errors);
+        validation(one, known, &message_variables, &at_all.index(i), errors);
     }
     if annotations.len() > ANNOTATIONS_MAX {
-        let why = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
-        errors.push(FieldError::invalid(at_annotations, annotations.to_vec(), why));
+        let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
+        errors.push(FieldError::invalid(at_annotations, annotations.to_vec(), detail));
     }
     let mut seen = HashSet::new();
     for (i, one) in annotations.iter().enumerate() {
@@ -200,7 +200,7 @@ fn validations(
 fn validation(
     validation: &Value,
     known: &DeclaredVariables<'_>,
-    known_to_message: &DeclaredVariables<'_>,
+    message_variables: &DeclaredVariables<'_>,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
@@ -210,10 +210,10 @@ fn validation(
     }
     known.check(expression, ResultType::Bool, &path.child("expression"), errors);
     let computed = text(validation, "messageExpression");
-    known_to_message.check(computed, ResultType::String, &path.child("messageExpression"), errors);
+    message_variables.check(computed, ResultType::String, &path.child("messageExpression"), errors);
     if !computed.is_empty() && computed.trim().is_empty() {
-        let why = "must be non-empty if specified";
-        errors.push(FieldError::invalid(path.child("messageExpression"), computed, why));
+        let detail = "must be non-empty if specified";
+        errors.push(FieldError::invalid(path.child("messageExpression"), computed, detail));
     }
     let (message, at_message) = (text(validation, "message"), path.child("message"));
     let has_breaks = |text: &str| text.contains(['\n', '\r']);
@@ -231,14 +231,14 @@ fn annotation(name: &str, key: &str, expression: &str, path: &FieldPath<'_>, err
         errors.push(FieldError::invalid(at_key, key, "requires metadata.name be non-empty"));
     } else {
         let whole = format!("{name}/{key}");
-        check::all(&whole, names::qualified_name(&whole), &at_key, errors);
+        check::report_invalid(&whole, names::qualified_name(&whole), &at_key, errors);
     }
     let at_expression = path.child("valueExpression");
     if expression.is_empty() {
         errors.push(FieldError::required(at_expression, "valueExpression is not specified"));
     } else if expression.len() > ANNOTATION_BYTES_MAX {
-        let why = format!("must not exceed {ANNOTATION_BYTES_MAX} bytes in length");
-        errors.push(FieldError::required(at_expression, why));
+        let detail = format!("must not exceed {ANNOTATION_BYTES_MAX} bytes in length");
+        errors.push(FieldError::required(at_expression, detail));
     }
 }
 
@@ -250,11 +250,11 @@ fn mutations(spec: &Value, known: &DeclaredVariables<'_>, path: &FieldPath<'_>, 
     for (i, one) in all.iter().enumerate() {
         mutation(one, known, &at_all.index(i), errors);
     }
-    check::enumerated(spec, "reinvocationPolicy", &["IfNeeded", "Never"], path, errors);
+    check::required_one_of(spec, "reinvocationPolicy", &["IfNeeded", "Never"], path, errors);
 }
 
 fn mutation(mutation: &Value, known: &DeclaredVariables<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (own, other, wanted) = match text(mutation, "patchType") {
+    let (own, other, expected) = match text(mutation, "patchType") {
         "" => {
             errors.push(FieldError::required(path.child("patchType"), ""));
             return;
@@ -275,20 +275,24 @@ fn mutation(mutation: &Value, known: &DeclaredVariables<'_>, path: &FieldPath<'_
         errors.push(FieldError::required(at_own.child("expression"), ""));
     }
     let expression = text(at(mutation, own), "expression");
-    known.check(expression, wanted, &at_own.child("expression"), errors);
+    known.check(expression, expected, &at_own.child("expression"), errors);
     if has(mutation, other) {
-        let why = format!("must not be specified when patchType is {kind}");
-        errors.push(FieldError::invalid(path.child(other), format!("{{{other}}}"), why));
+        let detail = format!("must not be specified when patchType is {kind}");
+        errors.push(FieldError::invalid(path.child(other), format!("{{{other}}}"), detail));
     }
 }
 
 /// What is deleted cannot be changed.
-pub(super) fn mutable(chosen: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn mutating_operations(constraints: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let rules = path.child("resourceRules");
-    for rule in list(chosen, "resourceRules") {
+    for rule in list(constraints, "resourceRules") {
         for operation in list(rule, "operations").iter().filter_map(Value::as_str) {
-            if !MUTABLE.contains(&operation) {
-                errors.push(FieldError::not_supported(rules.child("operations"), operation, &MUTABLE));
+            if !MUTATING_OPERATIONS.contains(&operation) {
+                errors.push(FieldError::not_supported(
+                    rules.child("operations"),
+                    operation,
+                    &MUTATING_OPERATIONS,
+                ));
             }
         }
     }
@@ -299,7 +303,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn told(kind: &dyn Kind, spec: Value) -> Vec<String> {
+    fn errors_of(kind: &dyn Kind, spec: Value) -> Vec<String> {
         let mut errors = FieldErrors::new();
         kind.validate(&json!({"metadata": {"name": "p"}, "spec": spec}), &mut errors);
         errors.into_iter().map(|error| error.path).collect()
@@ -314,24 +318,24 @@ mod tests {
     fn a_policy_says_about_what_it_judges_and_how() {
         let spec = json!({"failurePolicy": "Fail", "matchConstraints": chosen("DELETE"),
             "validations": [{"expression": "true"}]});
-        assert_eq!(told(&VALIDATING, spec.clone()), [""; 0]);
+        assert_eq!(errors_of(&VALIDATING, spec.clone()), [""; 0]);
         let mut other = spec.clone();
         other["validations"] = json!([]);
-        assert_eq!(told(&VALIDATING, other.clone()), ["spec.validations", "spec.auditAnnotations"]);
+        assert_eq!(errors_of(&VALIDATING, other.clone()), ["spec.validations", "spec.auditAnnotations"]);
         other["auditAnnotations"] = json!([{"key": "k", "valueExpression": "'x'"}, {"key": "k"}]);
         assert_eq!(
-            told(&VALIDATING, other),
+            errors_of(&VALIDATING, other),
             ["spec.auditAnnotations[1].valueExpression", "spec.auditAnnotations[1].key"]
         );
         let mut other = spec.clone();
         other["matchConstraints"]["resourceRules"] = json!([]);
-        assert_eq!(told(&VALIDATING, other.clone()), ["spec.matchConstraints.resourceRules"]);
+        assert_eq!(errors_of(&VALIDATING, other.clone()), ["spec.matchConstraints.resourceRules"]);
         let mut other = spec;
         other["paramKind"] = json!({"apiVersion": "v1", "kind": ""});
         other["variables"] = json!([{"name": "loop", "expression": "1"}]);
         other["validations"] = json!([{"expression": " ", "message": "a\nb", "reason": "Bored"}]);
         assert_eq!(
-            told(&VALIDATING, other),
+            errors_of(&VALIDATING, other),
             [
                 "spec.paramKind.kind",
                 "spec.variables[0].name",
@@ -347,7 +351,7 @@ mod tests {
         let spec = json!({"failurePolicy": "Fail", "matchConstraints": chosen("DELETE"),
             "mutations": [{"patchType": "JSONPatch", "applyConfiguration": {"expression": "x"}}]});
         assert_eq!(
-            told(&MUTATING, spec),
+            errors_of(&MUTATING, spec),
             [
                 "spec.matchConstraints.resourceRules.operations",
                 "spec.mutations[0].jsonPatch",

@@ -26,19 +26,24 @@ impl Kind for Binding {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         let policy = check::required(spec, "policyName", &path, errors);
         if !policy.is_empty() {
-            check::all(policy, names::dns1123_subdomain(policy), &path.child("policyName"), errors);
+            check::report_invalid(
+                policy,
+                names::dns1123_subdomain(policy),
+                &path.child("policyName"),
+                errors,
+            );
         }
         if has(spec, "paramRef") {
-            parameter(at(spec, "paramRef"), &path.child("paramRef"), errors);
+            param_ref(at(spec, "paramRef"), &path.child("paramRef"), errors);
         }
         // The name that kube-apiserver gives the field in errors about validating bindings.
-        let place = if self.mutating { "matchResources" } else { "matchResouces" };
-        let (chosen, at_chosen) = (at(spec, "matchResources"), path.child(place));
-        if !chosen.is_null() {
-            match_rules::match_resources(chosen, &at_chosen, errors);
+        let field = if self.mutating { "matchResources" } else { "matchResouces" };
+        let (selection, at_selection) = (at(spec, "matchResources"), path.child(field));
+        if !selection.is_null() {
+            match_rules::match_resources(selection, &at_selection, errors);
         }
         if self.mutating {
-            policies::mutable(chosen, &at_chosen, errors);
+            policies::mutating_operations(selection, &at_selection, errors);
         } else {
             actions(list(spec, "validationActions"), &path.child("validationActions"), errors);
         }
@@ -48,26 +53,26 @@ impl Kind for Binding {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old)
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW
+        ValidationStep::AS_CREATE
     }
 }
 
-fn parameter(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn param_ref(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     const BOTH: &str = "name and selector are mutually exclusive";
-    let (name, chosen) = (text(reference, "name"), at(reference, "selector"));
+    let (name, selection) = (text(reference, "name"), at(reference, "selector"));
     if !name.is_empty() {
-        check::all(name, names::path_segment(name), &path.child("name"), errors);
-        if !chosen.is_null() {
+        check::report_invalid(name, names::path_segment(name), &path.child("name"), errors);
+        if !selection.is_null() {
             errors.push(FieldError::forbidden(path.child("name"), BOTH));
         }
     }
-    if !chosen.is_null() {
-        selector::validate(chosen, &path.child("selector"), errors);
+    if !selection.is_null() {
+        selector::validate(selection, &path.child("selector"), errors);
         if !name.is_empty() {
             errors.push(FieldError::forbidden(path.child("selector"), BOTH));
         }
@@ -93,9 +98,9 @@ fn actions(actions: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
         }
     }
     if seen.contains("Deny") && seen.contains("Warn") {
-        let why = "must not contain both Deny and Warn (repeating the same validation failure information in the API \
+        let detail = "must not contain both Deny and Warn (repeating the same validation failure information in the API \
                    response and headers serves no purpose)";
-        errors.push(FieldError::invalid(path, actions.to_vec(), why));
+        errors.push(FieldError::invalid(path, actions.to_vec(), detail));
     }
 }
 
@@ -104,7 +109,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn told(kind: &dyn Kind, spec: Value) -> Vec<String> {
+    fn errors_of(kind: &dyn Kind, spec: Value) -> Vec<String> {
         let mut errors = FieldErrors::new();
         kind.validate(&json!({"metadata": {"name": "p"}, "spec": spec}), &mut errors);
         errors.into_iter().map(|error| error.path).collect()
@@ -115,7 +120,7 @@ mod tests {
         let spec = json!({"policyName": "P", "paramRef": {"name": "a", "selector": {}},
             "validationActions": ["Deny", "Warn", "Deny", "Cry"]});
         assert_eq!(
-            told(&VALIDATING, spec.clone()),
+            errors_of(&VALIDATING, spec.clone()),
             [
                 "spec.policyName",
                 "spec.paramRef.name",
@@ -126,11 +131,11 @@ mod tests {
                 "spec.validationActions",
             ]
         );
-        assert_eq!(told(&MUTATING, spec).len(), 4);
-        let chosen = json!({"matchPolicy": "Exact", "namespaceSelector": {}, "objectSelector": {}, "resourceRules": [
+        assert_eq!(errors_of(&MUTATING, spec).len(), 4);
+        let selection = json!({"matchPolicy": "Exact", "namespaceSelector": {}, "objectSelector": {}, "resourceRules": [
             {"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]});
         assert_eq!(
-            told(&MUTATING, json!({"policyName": "p", "matchResources": chosen})),
+            errors_of(&MUTATING, json!({"policyName": "p", "matchResources": selection})),
             ["spec.matchResources.resourceRules.operations"]
         );
     }

@@ -25,18 +25,18 @@ impl Kind for PriorityClass {
         let (name, value) = (meta::name(object), int(object, "value").unwrap_or_default());
         if name.starts_with("system-") {
             if !SYSTEM.contains(&(name, value)) {
-                let why = format!(
+                let detail = format!(
                     "priority class names with 'system-' prefix are reserved for system use only. error: {name} is not a known system priority class"
                 );
-                errors.push(FieldError::forbidden("metadata.name", why));
+                errors.push(FieldError::forbidden("metadata.name", detail));
             }
         } else if value > USER_VALUE_MAX {
-            let why = format!("maximum allowed value of a user defined priority is {USER_VALUE_MAX}");
-            errors.push(FieldError::forbidden("value", why));
+            let detail = format!("maximum allowed value of a user defined priority is {USER_VALUE_MAX}");
+            errors.push(FieldError::forbidden("value", detail));
         }
         if has(object, "preemptionPolicy") {
             let known = ["PreemptLowerPriority", "Never"];
-            check::enumerated(object, "preemptionPolicy", &known, &FieldPath::ROOT, errors);
+            check::required_one_of(object, "preemptionPolicy", &known, &FieldPath::ROOT, errors);
         }
     }
 
@@ -51,7 +51,7 @@ impl Kind for PriorityClass {
         true
     }
 
-    fn is_changed(&self, _new: &Value, _old: &Value) -> bool {
+    fn bumps_generation(&self, _new: &Value, _old: &Value) -> bool {
         false
     }
 

@@ -23,33 +23,33 @@ impl Kind for PriorityLevel {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         if meta::annotation(object, ZERO_SHARES).is_some() {
-            let why = format!("annotation '{ZERO_SHARES}' is forbidden");
-            errors.push(FieldError::forbidden("metadata.annotations", why));
+            let detail = format!("annotation '{ZERO_SHARES}' is forbidden");
+            errors.push(FieldError::forbidden("metadata.annotations", detail));
         }
         let kind = text(spec, "type");
         if (meta::name(object) == EXEMPT) != (kind == "Exempt") {
-            let why = "type must be 'Exempt' if and only if name is 'exempt'";
-            errors.push(FieldError::invalid(path.child("type"), kind, why));
+            let detail = "type must be 'Exempt' if and only if name is 'exempt'";
+            errors.push(FieldError::invalid(path.child("type"), kind, detail));
         }
         let (limited, exempt) = (at(spec, "limited"), at(spec, "exempt"));
         match kind {
             "Exempt" => {
                 if !limited.is_null() {
-                    let why = "must be nil if the type is not Limited";
-                    errors.push(FieldError::forbidden(path.child("limited"), why));
+                    let detail = "must be nil if the type is not Limited";
+                    errors.push(FieldError::forbidden(path.child("limited"), detail));
                 }
                 shares(exempt, &path.child("exempt"), errors);
                 lendable(exempt, &path.child("exempt"), errors);
             }
             "Limited" => {
                 if !exempt.is_null() {
-                    let why = "must be nil if the type is Limited";
-                    errors.push(FieldError::forbidden(path.child("exempt"), why));
+                    let detail = "must be nil if the type is Limited";
+                    errors.push(FieldError::forbidden(path.child("exempt"), detail));
                 }
                 let at_limited = path.child("limited");
                 if limited.is_null() {
-                    let why = "must not be empty when type is Limited";
-                    errors.push(FieldError::required(at_limited, why));
+                    let detail = "must not be empty when type is Limited";
+                    errors.push(FieldError::required(at_limited, detail));
                 } else {
                     self::limited(limited, &at_limited, errors);
                 }
@@ -71,12 +71,12 @@ impl Kind for PriorityLevel {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old)
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW
+        ValidationStep::AS_CREATE
     }
 }
 
@@ -88,8 +88,8 @@ fn shares(level: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 fn lendable(level: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(percent) = int(level, "lendablePercent").filter(|percent| !(0..=100).contains(percent)) {
-        let why = "must be between 0 and 100, inclusive";
-        errors.push(FieldError::invalid(path.child("lendablePercent"), percent, why));
+        let detail = "must be between 0 and 100, inclusive";
+        errors.push(FieldError::invalid(path.child("lendablePercent"), percent, detail));
     }
 }
 
@@ -100,12 +100,12 @@ fn limited(level: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match (text(response, "type"), queuing.is_null()) {
         ("Reject", true) => {}
         ("Reject", false) => {
-            let why = "must be nil if limited.limitResponse.type is not Limited";
-            errors.push(FieldError::forbidden(at_queuing, why));
+            let detail = "must be nil if limited.limitResponse.type is not Limited";
+            errors.push(FieldError::forbidden(at_queuing, detail));
         }
         ("Queue", true) => {
-            let why = "must not be empty if limited.limitResponse.type is Limited";
-            errors.push(FieldError::required(at_queuing, why));
+            let detail = "must not be empty if limited.limitResponse.type is Limited";
+            errors.push(FieldError::required(at_queuing, detail));
         }
         ("Queue", false) => queues(queuing, &at_queuing, errors),
         (other, _) => {
@@ -115,8 +115,8 @@ fn limited(level: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     lendable(level, path, errors);
     if let Some(percent) = int(level, "borrowingLimitPercent").filter(|percent| *percent < 0) {
-        let why = "if specified, must be a non-negative integer";
-        errors.push(FieldError::invalid(path.child("borrowingLimitPercent"), percent, why));
+        let detail = "if specified, must be a non-negative integer";
+        errors.push(FieldError::invalid(path.child("borrowingLimitPercent"), percent, detail));
     }
 }
 
@@ -129,25 +129,25 @@ fn queues(queuing: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if queues <= 0 {
         errors.push(FieldError::invalid(path.child("queues"), queues, POSITIVE));
     } else if queues > QUEUES_MAX {
-        let why = format!("must not be greater than {QUEUES_MAX}");
-        errors.push(FieldError::invalid(path.child("queues"), queues, why));
+        let detail = format!("must not be greater than {QUEUES_MAX}");
+        errors.push(FieldError::invalid(path.child("queues"), queues, detail));
     }
-    let why = if hand <= 0 {
+    let detail = if hand <= 0 {
         POSITIVE.to_owned()
     } else if hand > queues {
         format!("should not be greater than queues ({queues})")
-    } else if !is_dealt(queues, hand) {
+    } else if !has_enough_entropy(queues, hand) {
         format!(
             "required entropy bits of deckSize {queues} and handSize {hand} should not be greater than {HASH_BITS_MAX}"
         )
     } else {
         return;
     };
-    errors.push(FieldError::invalid(path.child("handSize"), hand, why));
+    errors.push(FieldError::invalid(path.child("handSize"), hand, detail));
 }
 
 /// Whether the bits of one hash are enough to deal a hand of different queues.
-fn is_dealt(queues: i64, hand: i64) -> bool {
+fn has_enough_entropy(queues: i64, hand: i64) -> bool {
     let mut bits = 0.0;
     for dealt in 0..hand {
         bits += f64::from(u32::try_from(queues - dealt).unwrap_or(u32::MAX)).log2();
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn told(kind: &dyn Kind, name: &str, spec: Value) -> Vec<String> {
+    fn errors_of(kind: &dyn Kind, name: &str, spec: Value) -> Vec<String> {
         let mut errors = FieldErrors::new();
         kind.validate(&json!({"metadata": {"name": name}, "spec": spec}), &mut errors);
         errors.into_iter().map(|error| error.path).collect()
@@ -174,7 +174,7 @@ mod tests {
         let queuing = json!({"queues": 64, "handSize": 8, "queueLengthLimit": 50});
         let good = json!({"type": "Limited", "limited": {"nominalConcurrencyShares": 0,
             "limitResponse": {"type": "Queue", "queuing": queuing}}});
-        assert_eq!(told(&PriorityLevel, "l", good), [""; 0]);
+        assert_eq!(errors_of(&PriorityLevel, "l", good), [""; 0]);
         let rows = [
             (json!({"type": "Exempt"}), vec!["spec.type"]),
             (json!({"type": "Limited", "exempt": {}}), vec!["spec.exempt", "spec.limited"]),
@@ -189,7 +189,7 @@ mod tests {
             ),
         ];
         for (spec, expected) in rows {
-            assert_eq!(told(&PriorityLevel, "l", spec.clone()), expected, "{spec}");
+            assert_eq!(errors_of(&PriorityLevel, "l", spec.clone()), expected, "{spec}");
         }
     }
 }

@@ -52,8 +52,8 @@ fn aggregation(rule: &Value, errors: &mut FieldErrors) {
     let path = at_rule.child("clusterRoleSelectors");
     let selectors = list(rule, "clusterRoleSelectors");
     if selectors.is_empty() {
-        let why = "at least one clusterRoleSelector required if aggregationRule is non-nil";
-        errors.push(FieldError::required(path, why));
+        let detail = "at least one clusterRoleSelector required if aggregationRule is non-nil";
+        errors.push(FieldError::required(path, detail));
     }
     for (i, one) in selectors.iter().enumerate() {
         let before = errors.len();
@@ -72,22 +72,22 @@ fn rule(rule: &Value, namespaced: bool, path: &FieldPath<'_>, errors: &mut Field
     if !urls.is_empty() {
         let at_urls = path.child("nonResourceURLs");
         if namespaced {
-            let why = "namespaced rules cannot apply to non-resource URLs";
-            errors.push(FieldError::invalid(at_urls, urls.to_vec(), why));
+            let detail = "namespaced rules cannot apply to non-resource URLs";
+            errors.push(FieldError::invalid(at_urls, urls.to_vec(), detail));
         }
         if ["apiGroups", "resources", "resourceNames"].iter().any(|name| !list(rule, name).is_empty()) {
-            let why = "rules cannot apply to both regular resources and non-resource URLs";
-            errors.push(FieldError::invalid(at_urls, urls.to_vec(), why));
+            let detail = "rules cannot apply to both regular resources and non-resource URLs";
+            errors.push(FieldError::invalid(at_urls, urls.to_vec(), detail));
         }
         return;
     }
     if list(rule, "apiGroups").is_empty() {
-        let why = "resource rules must supply at least one api group";
-        errors.push(FieldError::required(path.child("apiGroups"), why));
+        let detail = "resource rules must supply at least one api group";
+        errors.push(FieldError::required(path.child("apiGroups"), detail));
     }
     if list(rule, "resources").is_empty() {
-        let why = "resource rules must supply at least one resource";
-        errors.push(FieldError::required(path.child("resources"), why));
+        let detail = "resource rules must supply at least one resource";
+        errors.push(FieldError::required(path.child("resources"), detail));
     }
 }
 
@@ -115,7 +115,7 @@ impl Kind for Binding {
             errors.push(FieldError::not_supported(path.child("kind"), kind, kinds));
         }
         let name = check::required(reference, "name", &path, errors);
-        check::all(name, names::path_segment(name), &path.child("name"), errors);
+        check::report_invalid(name, names::path_segment(name), &path.child("name"), errors);
         let at_subjects = FieldPath::new("subjects");
         for (i, one) in list(object, "subjects").iter().enumerate() {
             subject(one, self.namespaced, &at_subjects.index(i), errors);
@@ -137,7 +137,7 @@ impl Kind for Binding {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_AND_CHANGED
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 }
 
@@ -147,7 +147,7 @@ fn subject(subject: &Value, namespaced: bool, path: &FieldPath<'_>, errors: &mut
     match text(subject, "kind") {
         "ServiceAccount" => {
             if !name.is_empty() {
-                check::all(name, names::dns1123_subdomain(name), &path.child("name"), errors);
+                check::report_invalid(name, names::dns1123_subdomain(name), &path.child("name"), errors);
             }
             if !group.is_empty() {
                 errors.push(FieldError::not_supported(path.child("apiGroup"), group, &[""]));

@@ -32,7 +32,7 @@ impl Kind for ReplicaSet {
         check::not_negative(spec, "minReadySeconds", &path, errors);
         if selector::workload(spec, "deployment", "invalid label selector", &path, errors) {
             let template = at(spec, "template");
-            template::validate_restarted(template, "ReplicaSet", &path.child("template"), errors);
+            template::validate_long_running(template, "ReplicaSet", &path.child("template"), errors);
         }
     }
 
@@ -45,8 +45,8 @@ impl Kind for ReplicaSet {
         counts::not_negative(status, &COUNTS, &path, errors);
         let parts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
         counts::within_replicas(status, &parts, &path, errors);
-        let why = "cannot be greater than readyReplicas";
-        counts::at_most(status, "availableReplicas", "readyReplicas", why, &path, errors);
+        let detail = "cannot be greater than readyReplicas";
+        counts::at_most(status, "availableReplicas", "readyReplicas", detail, &path, errors);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -79,8 +79,8 @@ impl Kind for ReplicationController {
         if labels.is_empty() {
             return;
         }
-        for place in ["spec.selector", "metadata.labels"] {
-            if let Some(target) = object_mut(object, place).filter(|t| t.is_empty()) {
+        for path in ["spec.selector", "metadata.labels"] {
+            if let Some(target) = object_mut(object, path).filter(|t| t.is_empty()) {
                 target.clone_from(&labels);
             }
         }
@@ -89,19 +89,20 @@ impl Kind for ReplicationController {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         check::not_negative(spec, "minReadySeconds", &path, errors);
-        let wanted = map(spec, "selector").filter(|selector| !selector.is_empty());
-        if wanted.is_none() {
+        let match_labels = map(spec, "selector").filter(|selector| !selector.is_empty());
+        if match_labels.is_none() {
             errors.push(FieldError::required(path.child("selector"), ""));
         }
         check::not_negative(spec, "replicas", &path, errors);
         let template = at(spec, "template");
         let labels = at(template, "metadata.labels");
-        let is_foreign = wanted.into_iter().flatten().any(|(key, value)| labels.get(key) != Some(value));
-        if is_foreign && !template.is_null() {
-            let why = "`selector` does not match template `labels`";
-            errors.push(FieldError::invalid("spec.template.metadata.labels", labels.clone(), why));
+        let is_mismatch =
+            match_labels.into_iter().flatten().any(|(key, value)| labels.get(key) != Some(value));
+        if is_mismatch && !template.is_null() {
+            let detail = "`selector` does not match template `labels`";
+            errors.push(FieldError::invalid("spec.template.metadata.labels", labels.clone(), detail));
         }
-        template::validate_restarted(template, "ReplicationController", &path.child("template"), errors);
+        template::validate_long_running(template, "ReplicationController", &path.child("template"), errors);
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {

@@ -62,7 +62,7 @@ pub(super) fn is_extended(name: &str) -> bool {
 }
 
 /// Whether more of the resource may be allowed than is asked for.
-pub(super) fn overcommits(name: &str) -> bool {
+pub(super) fn allows_overcommit(name: &str) -> bool {
     is_native(name) && !is_huge_pages(name)
 }
 
@@ -77,7 +77,7 @@ pub(super) fn is_quota(name: &str) -> bool {
 pub(super) fn name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let messages = names::qualified_name(name);
     let is_qualified = messages.is_empty();
-    check::all(name, messages, path, errors);
+    check::report_invalid(name, messages, path, errors);
     let is_known = STANDARD.contains(&name) || is_huge_pages(name) || name.starts_with("requests.hugepages-");
     if is_qualified && !name.contains('/') && !is_known {
         errors.push(FieldError::invalid(path, name, "must be a standard resource type or fully qualified"));
@@ -120,10 +120,10 @@ pub(super) fn amount(
 }
 
 /// The rule of an amount of storage: there cannot be less than nothing.
-pub(super) fn basic(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn not_negative(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(quantity) = Quantity::from_value(value).ok().filter(|quantity| quantity.is_negative()) {
-        let why = "must be a valid resource quantity";
-        errors.push(FieldError::invalid(path, quantity.to_string(), why));
+        let detail = "must be a valid resource quantity";
+        errors.push(FieldError::invalid(path, quantity.to_string(), detail));
     }
 }
 
@@ -142,8 +142,8 @@ pub(super) fn huge_pages(name: &str, quantity: Quantity, path: &FieldPath<'_>, e
     };
     let pages = size.units();
     if pages > 0 && quantity.units() % pages != 0 {
-        let why = format!("{quantity} is not positive integer multiple of {name}");
-        errors.push(FieldError::invalid(path, quantity.to_string(), why));
+        let detail = format!("{quantity} is not positive integer multiple of {name}");
+        errors.push(FieldError::invalid(path, quantity.to_string(), detail));
     }
 }
 
@@ -174,7 +174,11 @@ mod tests {
             assert_eq!(told(container_name, name), container, "{name}");
             assert_eq!(told(quota_name, name), quota, "{name}");
         }
-        assert!(overcommits("cpu") && !overcommits("hugepages-2Mi") && !overcommits("example.com/gpu"));
+        assert!(
+            allows_overcommit("cpu")
+                && !allows_overcommit("hugepages-2Mi")
+                && !allows_overcommit("example.com/gpu")
+        );
     }
 
     #[test]

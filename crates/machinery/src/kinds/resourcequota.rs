@@ -17,12 +17,13 @@ const SCOPES: [&str; 7] = [
     "VolumeAttributesClass",
 ];
 /// Scopes of which no pod can be in both.
-const OPPOSITES: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["NotTerminating", "Terminating"]];
+const CONFLICTING_SCOPES: [[&str; 2]; 2] =
+    [["BestEffort", "NotBestEffort"], ["NotTerminating", "Terminating"]];
 const POD_RESOURCES: [&str; 7] =
     ["cpu", "limits.cpu", "limits.memory", "memory", "pods", "requests.cpu", "requests.memory"];
 const NO_SCOPE: &str = "unsupported scope";
 const WRONG_RESOURCE: &str = "unsupported scope applied to resource";
-const OPPOSED: &str = "conflicting scopes";
+const CONFLICT: &str = "conflicting scopes";
 
 /// `core/v1 ResourceQuota`.
 pub(super) struct ResourceQuota;
@@ -66,11 +67,13 @@ impl Kind for ResourceQuota {
         let mut out = Vec::new();
         for name in ["cpu", "memory", "storage", "ephemeral-storage"] {
             let (requests, limits) = (format!("requests.{name}"), format!("limits.{name}"));
-            let asked = if hard.get(&requests).is_some() { &*requests } else { name };
-            if let (Some(most), Some(least)) = (amount(asked), amount(&limits))
-                && most > least
+            let request_name = if hard.get(&requests).is_some() { &*requests } else { name };
+            if let (Some(request), Some(limit)) = (amount(request_name), amount(&limits))
+                && request > limit
             {
-                out.push(format!("ResourceQuota {asked} ({most}) should be less than {limits} ({least})"));
+                out.push(format!(
+                    "ResourceQuota {request_name} ({request}) should be less than {limits} ({limit})"
+                ));
             }
         }
         out
@@ -84,20 +87,20 @@ impl Kind for ResourceQuota {
 fn amounts(object: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child(name);
     for (key, value) in entries(object, name) {
-        let place = path.key(key);
-        resource::quota_name(key, &place, errors);
-        resource::amount(key, value, &place, errors);
+        let at_field = path.key(key);
+        resource::quota_name(key, &at_field, errors);
+        resource::amount(key, value, &at_field, errors);
     }
 }
 
 /// The limited resources that a scope cannot be about.
-fn misfits<'a>(spec: &'a Value, scope: &'a str) -> impl Iterator<Item = &'a String> {
+fn unsupported_resources<'a>(spec: &'a Value, scope: &'a str) -> impl Iterator<Item = &'a String> {
     entries(spec, "hard")
         .map(|(name, _)| name)
-        .filter(move |name| resource::is_quota(name) && !fits(scope, name))
+        .filter(move |name| resource::is_quota(name) && !scope_supports(scope, name))
 }
 
-fn fits(scope: &str, resource: &str) -> bool {
+fn scope_supports(scope: &str, resource: &str) -> bool {
     match scope {
         "BestEffort" => resource == "pods",
         "Terminating"
@@ -110,20 +113,20 @@ fn fits(scope: &str, resource: &str) -> bool {
     }
 }
 
-fn are_opposed(scopes: &[&str]) -> usize {
-    OPPOSITES.iter().filter(|pair| pair.iter().all(|scope| scopes.contains(scope))).count()
+fn count_conflicts(scopes: &[&str]) -> usize {
+    CONFLICTING_SCOPES.iter().filter(|pair| pair.iter().all(|scope| scopes.contains(scope))).count()
 }
 
 fn scopes(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("scopes");
     let given: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
-    let faults = given.iter().flat_map(|scope| {
+    let messages = given.iter().flat_map(|scope| {
         let unknown = (!SCOPES.contains(scope)).then_some(NO_SCOPE);
-        unknown.into_iter().chain(misfits(spec, scope).map(|_| WRONG_RESOURCE))
+        unknown.into_iter().chain(unsupported_resources(spec, scope).map(|_| WRONG_RESOURCE))
     });
-    let opposed = (0..are_opposed(&given)).map(|_| OPPOSED);
-    for why in faults.chain(opposed).take(check::WHOLE_TOLD_MAX) {
-        errors.push(FieldError::invalid(path, json!(given), why));
+    let conflicts = (0..count_conflicts(&given)).map(|_| CONFLICT);
+    for detail in messages.chain(conflicts).take(check::LARGE_ERRORS_MAX) {
+        errors.push(FieldError::invalid(path, json!(given), detail));
     }
 }
 
@@ -131,9 +134,9 @@ fn selector(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_selector = path.child("scopeSelector");
     let path = at_selector.child("matchExpressions");
     let whole = at(spec, "scopeSelector");
-    let (mut given, told): (Vec<&str>, usize) = (Vec::new(), errors.len());
+    let (mut given, errors_before): (Vec<&str>, usize) = (Vec::new(), errors.len());
     for expression in list(spec, "scopeSelector.matchExpressions") {
-        if errors.len() - told > check::WHOLE_TOLD_MAX {
+        if errors.len() - errors_before > check::LARGE_ERRORS_MAX {
             return;
         }
         let (scope, operator) = (text(expression, "scopeName"), text(expression, "operator"));
@@ -141,33 +144,35 @@ fn selector(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if !SCOPES.contains(&scope) {
             errors.push(FieldError::invalid(path.child("scopeName"), scope, NO_SCOPE));
         }
-        for _ in misfits(spec, scope).take(check::WHOLE_TOLD_MAX) {
+        for _ in unsupported_resources(spec, scope).take(check::LARGE_ERRORS_MAX) {
             errors.push(FieldError::invalid(path, whole.clone(), WRONG_RESOURCE));
         }
         let is_set = !matches!(scope, "PriorityClass" | "VolumeAttributesClass") && SCOPES.contains(&scope);
         if is_set && operator != "Exists" {
-            let why = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
-            errors.push(FieldError::invalid(path.child("operator"), operator, why));
+            let detail = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
+            errors.push(FieldError::invalid(path.child("operator"), operator, detail));
         }
         let values = list(expression, "values");
         match operator {
             "In" | "NotIn" if values.is_empty() => {
-                let why = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
-                errors.push(FieldError::required(path.child("values"), why));
+                let detail =
+                    "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
+                errors.push(FieldError::required(path.child("values"), detail));
             }
             "Exists" | "DoesNotExist" if !values.is_empty() => {
-                let why = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
-                errors.push(FieldError::invalid(path.child("values"), json!(values), why));
+                let detail =
+                    "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
+                errors.push(FieldError::invalid(path.child("values"), json!(values), detail));
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
             other => {
-                let why = "not a valid selector operator";
-                errors.push(FieldError::invalid(path.child("operator"), other, why));
+                let detail = "not a valid selector operator";
+                errors.push(FieldError::invalid(path.child("operator"), other, detail));
             }
         }
     }
-    for _ in 0..are_opposed(&given) {
-        errors.push(FieldError::invalid(path, at(spec, "scopes").clone(), OPPOSED));
+    for _ in 0..count_conflicts(&given) {
+        errors.push(FieldError::invalid(path, at(spec, "scopes").clone(), CONFLICT));
     }
 }
 
@@ -227,12 +232,15 @@ mod tests {
     #[test]
     fn scopes_stay() {
         let quota = |scopes: Value| json!({"spec": {"scopes": scopes}});
-        let told = |new: Value, old: Value| {
+        let errors_before = |new: Value, old: Value| {
             let mut errors = FieldErrors::new();
             ResourceQuota.validate_update(&quota(new), &quota(old), &mut errors);
             errors.len()
         };
-        assert_eq!(told(json!(["Terminating"]), json!(["NotTerminating"])), 1);
-        assert_eq!(told(json!(["Terminating", "PriorityClass"]), json!(["PriorityClass", "Terminating"])), 0);
+        assert_eq!(errors_before(json!(["Terminating"]), json!(["NotTerminating"])), 1);
+        assert_eq!(
+            errors_before(json!(["Terminating", "PriorityClass"]), json!(["PriorityClass", "Terminating"])),
+            0
+        );
     }
 }

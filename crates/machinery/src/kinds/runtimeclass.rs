@@ -15,7 +15,7 @@ impl Kind for RuntimeClass {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let handler = check::required(object, "handler", &FieldPath::ROOT, errors);
         if !handler.is_empty() {
-            check::all(handler, names::dns1123_label(handler), &FieldPath::new("handler"), errors);
+            check::report_invalid(handler, names::dns1123_label(handler), &FieldPath::new("handler"), errors);
         }
         // The field is called podFixed; kube-apiserver takes it for the limits of a container.
         let overhead = json!({"limits": at(object, "overhead.podFixed")});
@@ -28,7 +28,7 @@ impl Kind for RuntimeClass {
         let mut seen: HashSet<[&str; 4]> = HashSet::new();
         for (i, one) in tolerations.iter().enumerate() {
             if !seen.insert(key(one)) {
-                errors.push(FieldError::duplicate(path.index(i), shown(one)));
+                errors.push(FieldError::duplicate(path.index(i), as_go_value(one)));
             }
         }
     }
@@ -38,13 +38,13 @@ impl Kind for RuntimeClass {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_AND_CHANGED
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         entries(object, "scheduling.nodeSelector")
             .filter_map(|(key, _)| {
-                Some(format!("scheduling.nodeSelector: {key} is {}", pod::old_label(key)?))
+                Some(format!("scheduling.nodeSelector: {key} is {}", pod::label_deprecation(key)?))
             })
             .collect()
     }
@@ -55,7 +55,7 @@ fn key(toleration: &Value) -> [&str; 4] {
     ["key", "operator", "value", "effect"].map(|name| text(toleration, name))
 }
 
-fn shown(toleration: &Value) -> Value {
+fn as_go_value(toleration: &Value) -> Value {
     let [key, operator, value, effect] = key(toleration);
     json!({"Key": key, "Operator": operator, "Value": value, "Effect": effect,
         "TolerationSeconds": at(toleration, "tolerationSeconds")})

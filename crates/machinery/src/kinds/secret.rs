@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Map, Value};
 
-use super::config::{DATA_BYTES_MAX, decoded_bytes, frozen};
+use super::config::{DATA_BYTES_MAX, decoded_bytes, validate_immutable};
 use super::{Kind, ValidationStep, check};
 use crate::view::{at, entries, object_mut, text};
 
@@ -32,18 +32,18 @@ impl Kind for Secret {
         let path = FieldPath::new("data");
         let mut size = 0;
         for (key, value) in entries(object, "data") {
-            check::all(key, names::config_map_key(key), &path.key(key), errors);
+            check::report_invalid(key, names::config_map_key(key), &path.key(key), errors);
             size += decoded_bytes(value.as_str().unwrap_or_default());
         }
         if size > DATA_BYTES_MAX {
             errors.push(FieldError::too_long(path, DATA_BYTES_MAX));
         }
-        of_type(object, &path, errors);
+        type_requirements(object, &path, errors);
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         check::immutable(new, old, "type", errors);
-        frozen(new, old, &["data"], errors);
+        validate_immutable(new, old, &["data"], errors);
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
@@ -65,14 +65,14 @@ impl Kind for Secret {
 }
 
 /// What the types that Kubernetes knows demand.
-fn of_type(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn type_requirements(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let value = |key: &str| at(object, "data").get(key).and_then(Value::as_str);
     match text(object, "type") {
         "kubernetes.io/service-account-token" => {
             let account = coracle_api::meta::annotation(object, "kubernetes.io/service-account.name");
             if account.is_none_or(str::is_empty) {
-                let place = "metadata.annotations[kubernetes.io/service-account.name]";
-                errors.push(FieldError::required(place, ""));
+                let path_text = "metadata.annotations[kubernetes.io/service-account.name]";
+                errors.push(FieldError::required(path_text, ""));
             }
         }
         "kubernetes.io/basic-auth" if value("username").is_none() && value("password").is_none() => {
@@ -87,26 +87,26 @@ fn of_type(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
                 errors.push(FieldError::required(path.key(key), ""));
             }
         }
-        "kubernetes.io/dockercfg" => registries(value(".dockercfg"), &path.key(".dockercfg"), errors),
+        "kubernetes.io/dockercfg" => docker_config(value(".dockercfg"), &path.key(".dockercfg"), errors),
         "kubernetes.io/dockerconfigjson" => {
-            registries(value(".dockerconfigjson"), &path.key(".dockerconfigjson"), errors);
+            docker_config(value(".dockerconfigjson"), &path.key(".dockerconfigjson"), errors);
         }
         _ => {}
     }
 }
 
 /// Credentials for registries are JSON; what is wrong with them is told without them.
-fn registries(value: Option<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn docker_config(value: Option<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(value) = value else {
         errors.push(FieldError::required(path, ""));
         return;
     };
     let bytes = STANDARD.decode(value).unwrap_or_default();
-    let why = match serde_json::from_slice::<Value>(&bytes) {
+    let detail = match serde_json::from_slice::<Value>(&bytes) {
         Ok(Value::Object(_) | Value::Null) => return,
         Ok(_) => "json: cannot unmarshal into Go value of type map[string]interface {}".to_owned(),
         Err(error) if error.is_eof() => "unexpected end of JSON input".to_owned(),
         Err(_) => "invalid character in JSON".to_owned(),
     };
-    errors.push(FieldError::invalid(path, "<secret contents redacted>", why));
+    errors.push(FieldError::invalid(path, "<secret contents redacted>", detail));
 }

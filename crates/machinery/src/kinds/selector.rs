@@ -16,13 +16,13 @@ pub(super) fn validate(selector: &Value, path: &FieldPath<'_>, errors: &mut Fiel
         let values = list(item, "values");
         match text(item, "operator") {
             "In" | "NotIn" if values.is_empty() => {
-                let why = "must be specified when `operator` is 'In' or 'NotIn'";
-                errors.push(FieldError::required(path.child("values"), why));
+                let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+                errors.push(FieldError::required(path.child("values"), detail));
             }
             "In" | "NotIn" => {}
             "Exists" | "DoesNotExist" if !values.is_empty() => {
-                let why = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
-                errors.push(FieldError::forbidden(path.child("values"), why));
+                let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+                errors.push(FieldError::forbidden(path.child("values"), detail));
             }
             "Exists" | "DoesNotExist" => {}
             other => errors.push(FieldError::invalid(
@@ -32,11 +32,11 @@ pub(super) fn validate(selector: &Value, path: &FieldPath<'_>, errors: &mut Fiel
             )),
         }
         let key = text(item, "key");
-        check::all(key, names::qualified_name(key), &path.child("key"), errors);
+        check::report_invalid(key, names::qualified_name(key), &path.child("key"), errors);
         let at_values = path.child("values");
         for (j, value) in values.iter().enumerate() {
             let value = value.as_str().unwrap_or_default();
-            check::all(value, names::label_value(value), &at_values.index(j), errors);
+            check::report_invalid(value, names::label_value(value), &at_values.index(j), errors);
         }
     }
 }
@@ -48,7 +48,7 @@ pub(super) fn validate(selector: &Value, path: &FieldPath<'_>, errors: &mut Fiel
 pub(super) fn workload(
     spec: &Value,
     noun: &str,
-    broken: &str,
+    invalid_message: &str,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) -> bool {
@@ -59,14 +59,14 @@ pub(super) fn workload(
     } else {
         let before = errors.len();
         validate(selector, &at_selector, errors);
-        let is_sound = errors.len() == before;
+        let is_valid = errors.len() == before;
         not_empty(selector, noun, &at_selector, errors);
-        if !is_sound {
-            errors.push(FieldError::invalid(at_selector, selector.clone(), broken));
+        if !is_valid {
+            errors.push(FieldError::invalid(at_selector, selector.clone(), invalid_message));
             return false;
         }
     }
-    chooses(spec, path, errors);
+    matches_template(spec, path, errors);
     true
 }
 
@@ -74,19 +74,19 @@ pub(super) fn workload(
 pub(super) fn not_empty(selector: &Value, noun: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let labels = at(selector, "matchLabels").as_object().is_none_or(serde_json::Map::is_empty);
     if labels && list(selector, "matchExpressions").is_empty() {
-        let why = format!("empty selector is invalid for {noun}");
-        errors.push(FieldError::invalid(path, selector.clone(), why));
+        let detail = format!("empty selector is invalid for {noun}");
+        errors.push(FieldError::invalid(path, selector.clone(), detail));
     }
 }
 
 /// The selector of `spec` must choose the pods of its own template.
-pub(super) fn chooses(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn matches_template(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Ok(parsed) = LabelSelector::from_json(at(spec, "selector")) else { return };
     let labels = at(spec, "template.metadata.labels");
     if !parsed.matches_with(|key| labels.get(key).and_then(Value::as_str)) {
         let template = path.child("template");
         let metadata = template.child("metadata");
-        let why = "`selector` does not match template `labels`";
-        errors.push(FieldError::invalid(metadata.child("labels"), labels.clone(), why));
+        let detail = "`selector` does not match template `labels`";
+        errors.push(FieldError::invalid(metadata.child("labels"), labels.clone(), detail));
     }
 }

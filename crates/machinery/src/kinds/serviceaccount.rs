@@ -13,11 +13,11 @@ pub(super) struct ServiceAccount;
 
 impl Kind for ServiceAccount {
     fn prepare_create(&self, object: &mut Value) {
-        names_only(object);
+        clean_secret_references(object);
     }
 
     fn prepare_update(&self, new: &mut Value, _old: &Value) {
-        names_only(new);
+        clean_secret_references(new);
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
@@ -39,7 +39,7 @@ impl Kind for ServiceAccount {
 }
 
 /// Of the secrets that an account refers to only their names are kept.
-fn names_only(account: &mut Value) {
+fn clean_secret_references(account: &mut Value) {
     for kind in ["secrets", "imagePullSecrets"] {
         for secret in list_mut(account, kind) {
             let name = secret.get("name").filter(|name| *name != "" && !name.is_null()).cloned();

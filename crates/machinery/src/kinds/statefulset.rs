@@ -11,7 +11,7 @@ use crate::defaults;
 use crate::view::{at, entries, int, list, list_mut, object_mut, set_default, text};
 
 const CLAIM: &str = "io.k8s.api.core.v1.PersistentVolumeClaim";
-const WHY: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
+const IMMUTABLE_SPEC: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
 const MUTABLE: [&str; 7] = [
     "replicas",
     "ordinals",
@@ -35,7 +35,7 @@ const COUNTS: [&str; 7] = [
 
 /// The pods' template as the controller uses it: claim templates become volumes, in place of those
 /// that have their names, and pods are called by their numbers.
-fn as_used(spec: &Value) -> Value {
+fn effective_template(spec: &Value) -> Value {
     let mut template = at(spec, "template").clone();
     let Some(pod) = template.get_mut("spec").and_then(Value::as_object_mut) else { return template };
     pod.remove("hostname");
@@ -83,20 +83,20 @@ impl Kind for StatefulSet {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        self::spec(at(object, "spec"), Strictness::New, errors);
+        self::spec(at(object, "spec"), Strictness::Create, errors);
     }
 
     fn validate_changed(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         // A template that was refused before, by newer rules, does not keep the rest from changing.
         let mut before = FieldErrors::new();
-        self::spec(at(old, "spec"), Strictness::Changed, &mut before);
-        let strictness = if before.is_empty() { Strictness::Changed } else { Strictness::Relaxed };
+        self::spec(at(old, "spec"), Strictness::Update, &mut before);
+        let strictness = if before.is_empty() { Strictness::Update } else { Strictness::Relaxed };
         self::spec(at(new, "spec"), strictness, errors);
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        if fixed(new).ne(fixed(old)) {
-            errors.push(FieldError::forbidden("spec", WHY));
+        if immutable_fields(new).ne(immutable_fields(old)) {
+            errors.push(FieldError::forbidden("spec", IMMUTABLE_SPEC));
         }
     }
 
@@ -105,8 +105,8 @@ impl Kind for StatefulSet {
         counts::not_negative(status, &COUNTS, &path, errors);
         let parts = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
         counts::within_replicas(status, &parts, &path, errors);
-        let why = "cannot be greater than status.readyReplicas";
-        counts::at_most(status, "availableReplicas", "readyReplicas", why, &path, errors);
+        let detail = "cannot be greater than status.readyReplicas";
+        counts::at_most(status, "availableReplicas", "readyReplicas", detail, &path, errors);
         counts::not_decremented(new, old, "collisionCount", errors);
     }
 
@@ -136,7 +136,7 @@ impl Kind for StatefulSet {
 }
 
 /// What stays of a StatefulSet's spec.
-fn fixed(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+fn immutable_fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     entries(object, "spec").filter(|(name, _)| !MUTABLE.contains(&name.as_str()))
 }
 
@@ -144,9 +144,9 @@ fn fixed(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Strictness {
     /// With all rules.
-    New,
+    Create,
     /// Without the rules of what cannot change.
-    Changed,
+    Update,
     /// Without those of the pods either.
     Relaxed,
 }
@@ -157,17 +157,17 @@ fn spec(spec: &Value, strictness: Strictness, errors: &mut FieldErrors) {
         "OrderedReady" | "Parallel" => {}
         "" => errors.push(FieldError::required(path.child("podManagementPolicy"), "")),
         other => {
-            let why = "must be 'OrderedReady' or 'Parallel'";
-            errors.push(FieldError::invalid(path.child("podManagementPolicy"), other, why));
+            let detail = "must be 'OrderedReady' or 'Parallel'";
+            errors.push(FieldError::invalid(path.child("podManagementPolicy"), other, detail));
         }
     }
     strategy(at(spec, "updateStrategy"), &path.child("updateStrategy"), errors);
     let retention = at(spec, "persistentVolumeClaimRetentionPolicy");
     for name in ["whenDeleted", "whenScaled"] {
-        let place = path.child("persistentVolumeClaimRetentionPolicy");
-        check::one_of(retention, name, &["Retain", "Delete"], &place, errors);
+        let at_field = path.child("persistentVolumeClaimRetentionPolicy");
+        check::one_of(retention, name, &["Retain", "Delete"], &at_field, errors);
     }
-    if strictness == Strictness::New {
+    if strictness == Strictness::Create {
         let at_claims = path.child("volumeClaimTemplates");
         for (i, claim) in list(spec, "volumeClaimTemplates").iter().enumerate() {
             let item = at_claims.index(i);
@@ -178,18 +178,18 @@ fn spec(spec: &Value, strictness: Strictness, errors: &mut FieldErrors) {
     check::not_negative(spec, "minReadySeconds", &path, errors);
     check::not_negative(at(spec, "ordinals"), "start", &path.child("ordinals"), errors);
     let service = text(spec, "serviceName");
-    if strictness == Strictness::New && !service.is_empty() {
-        check::all(service, names::dns1123_label(service), &path.child("serviceName"), errors);
+    if strictness == Strictness::Create && !service.is_empty() {
+        check::report_invalid(service, names::dns1123_label(service), &path.child("serviceName"), errors);
     }
     let at_template = path.child("template");
     if selector::workload(spec, "statefulset", "", &path, errors) {
-        let template = as_used(spec);
+        let template = effective_template(spec);
         if strictness != Strictness::Relaxed {
             template::validate(&template, &at_template, errors);
         }
-        template::own_metadata(&template, &at_template, errors);
+        template::validate_metadata(&template, &at_template, errors);
     }
-    template::restarts(at(spec, "template"), "StatefulSet", &at_template, errors);
+    template::require_restart_always(at(spec, "template"), "StatefulSet", &at_template, errors);
 }
 
 fn spec_warnings(spec: &Value, out: &mut Vec<String>) {
@@ -200,8 +200,8 @@ fn spec_warnings(spec: &Value, out: &mut Vec<String>) {
         );
     }
     for (i, claim) in list(spec, "volumeClaimTemplates").iter().enumerate() {
-        let place = format!("spec.volumeClaimTemplates[{i}].spec");
-        out.extend(persistentvolumeclaim::fractions(at(claim, "spec"), place));
+        let at_field = format!("spec.volumeClaimTemplates[{i}].spec");
+        out.extend(persistentvolumeclaim::fractional_byte_warnings(at(claim, "spec"), at_field));
     }
 }
 
@@ -211,32 +211,32 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match text(strategy, "type") {
         "" => errors.push(FieldError::required(path, "")),
         "OnDelete" if !rolling.is_null() => {
-            let why = "only allowed for updateStrategy 'RollingUpdate'";
-            errors.push(FieldError::invalid(at_rolling, shown_rolling(rolling), why));
+            let detail = "only allowed for updateStrategy 'RollingUpdate'";
+            errors.push(FieldError::invalid(at_rolling, rolling_as_go_value(rolling), detail));
         }
         "OnDelete" => {}
         "RollingUpdate" => {
             check::not_negative(rolling, "partition", &at_rolling, errors);
-            let (share, place) = (at(rolling, "maxUnavailable"), at_rolling.child("maxUnavailable"));
-            if share.is_null() {
+            let (unavailable, at_field) = (at(rolling, "maxUnavailable"), at_rolling.child("maxUnavailable"));
+            if unavailable.is_null() {
                 return;
             }
-            check::count_or_percent(share, &place, errors);
-            if check::share(share) == 0 {
-                errors.push(FieldError::invalid(place, share.clone(), "cannot be 0"));
+            check::count_or_percent(unavailable, &at_field, errors);
+            if check::int_or_percent(unavailable) == 0 {
+                errors.push(FieldError::invalid(at_field, unavailable.clone(), "cannot be 0"));
             }
-            deployment::at_most_all(share, &place, errors);
+            deployment::at_most_100_percent(unavailable, &at_field, errors);
         }
         kind => {
-            let why = "must be 'RollingUpdate' or 'OnDelete'";
-            let shown = json!({"Type": kind, "RollingUpdate": shown_rolling(rolling)});
-            errors.push(FieldError::invalid(path, shown, why));
+            let detail = "must be 'RollingUpdate' or 'OnDelete'";
+            let shown = json!({"Type": kind, "RollingUpdate": rolling_as_go_value(rolling)});
+            errors.push(FieldError::invalid(path, shown, detail));
         }
     }
 }
 
 /// The settings of rolling updates as Go shows them.
-fn shown_rolling(rolling: &Value) -> Value {
+fn rolling_as_go_value(rolling: &Value) -> Value {
     if rolling.is_null() {
         return Value::Null;
     }
@@ -252,13 +252,13 @@ mod tests {
     fn claims_become_volumes_and_pods_are_called_by_their_numbers() {
         let spec = json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}}], "template": {"spec": {
             "hostname": "Bad_X", "volumes": [{"name": "tmp"}, {"name": "data"}]}}});
-        let made = as_used(&spec);
+        let made = effective_template(&spec);
         let names: Vec<&str> =
             list(&made, "spec.volumes").iter().map(|volume| text(volume, "name")).collect();
         assert_eq!(names, ["data", "tmp"]);
         assert!(made["spec"]["volumes"][0]["persistentVolumeClaim"].is_object());
         assert!(made["spec"].get("hostname").is_none());
-        assert!(as_used(&json!({"template": {"spec": {}}}))["spec"].get("volumes").is_none());
+        assert!(effective_template(&json!({"template": {"spec": {}}}))["spec"].get("volumes").is_none());
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl Kind for StorageClass {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_AND_CHANGED
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -45,9 +45,9 @@ impl Kind for StorageClass {
         for (i, term) in list(object, "allowedTopologies").iter().enumerate() {
             for (j, expression) in list(term, "matchLabelExpressions").iter().enumerate() {
                 let key = text(expression, "key");
-                if let Some(why) = pod::old_label(key) {
+                if let Some(detail) = pod::label_deprecation(key) {
                     out.push(format!(
-                        "allowedTopologies[{i}].matchLabelExpressions[{j}].key: {key} is {why}"
+                        "allowedTopologies[{i}].matchLabelExpressions[{j}].key: {key} is {detail}"
                     ));
                 }
             }
@@ -60,8 +60,8 @@ impl Kind for VolumeAttributesClass {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         naming::provisioner(text(object, "driverName"), &FieldPath::new("driverName"), errors);
         if map(object, "parameters").is_none_or(serde_json::Map::is_empty) {
-            let why = "must contain at least one key/value pair";
-            errors.push(FieldError::required("parameters", why));
+            let detail = "must contain at least one key/value pair";
+            errors.push(FieldError::required("parameters", detail));
         }
         parameters(object, errors);
     }
@@ -109,7 +109,7 @@ fn topologies(terms: &[Value], errors: &mut FieldErrors) {
         let expressions = list(term, "matchLabelExpressions").iter();
         let same =
             before.entry(expressions.map(|one| (text(one, "key"), values(one))).collect()).or_default();
-        for _ in 0..(*same).min(check::WHOLE_TOLD_MAX) {
+        for _ in 0..(*same).min(check::LARGE_ERRORS_MAX) {
             errors.push(FieldError::duplicate(item.child("matchLabelExpressions"), ""));
         }
         *same += 1;
@@ -132,7 +132,7 @@ fn topology(term: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
                 errors.push(FieldError::duplicate(at_values.index(j), value.clone()));
             }
         }
-        check::all(key, names::qualified_name(key), &item.child("key"), errors);
+        check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
         if !keys.insert(key) {
             errors.push(FieldError::duplicate(item.child("key"), key));
         }

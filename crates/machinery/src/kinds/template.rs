@@ -24,7 +24,7 @@ impl Kind for PodTemplate {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
         new.get("template") != old.get("template")
     }
 
@@ -43,18 +43,18 @@ pub(super) fn default(template: &mut Value) {
 /// Finds what is wrong with a template. Its labels and annotations are told as its own fields, as
 /// by kube-apiserver.
 pub(super) fn validate(template: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    own_metadata(template, path, errors);
+    validate_metadata(template, path, errors);
     let spec = at(template, "spec");
     let at_spec = path.child("spec");
     pod::validate_spec(spec, pod::Owner::Template, &at_spec, errors);
     if !list(spec, "ephemeralContainers").is_empty() {
-        let why = "ephemeral containers not allowed in pod template";
-        errors.push(FieldError::forbidden(at_spec.child("ephemeralContainers"), why));
+        let detail = "ephemeral containers not allowed in pod template";
+        errors.push(FieldError::forbidden(at_spec.child("ephemeralContainers"), detail));
     }
 }
 
 /// Finds what is wrong with the labels and annotations of a template.
-pub(super) fn own_metadata(template: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_metadata(template: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let metadata = at(template, "metadata");
     metadata::labels(metadata, path, errors);
     metadata::annotations(metadata, path, errors);
@@ -62,7 +62,7 @@ pub(super) fn own_metadata(template: &Value, path: &FieldPath<'_>, errors: &mut 
 }
 
 /// What a client that makes a workload should be warned of; its template is at `place`.
-pub(super) fn warnings(object: &Value, place: &str) -> Vec<String> {
+pub(super) fn warnings(object: &Value, path: &str) -> Vec<String> {
     let mut out = Vec::new();
     let messages = names::dns1123_label(meta::name(object));
     if !messages.is_empty() {
@@ -71,21 +71,21 @@ pub(super) fn warnings(object: &Value, place: &str) -> Vec<String> {
             messages.join(" ")
         ));
     }
-    out.extend(pod::warnings(at(object, place), &FieldPath::new(place)));
+    out.extend(pod::warnings(at(object, path), &FieldPath::new(path)));
     out
 }
 
 /// What a client that changes a workload should be warned of: only changes of what is wanted count.
-pub(super) fn warnings_on_update(new: &Value, old: &Value, place: &str) -> Vec<String> {
+pub(super) fn warnings_on_update(new: &Value, old: &Value, path: &str) -> Vec<String> {
     if meta::generation(new) == meta::generation(old) {
         return Vec::new();
     }
-    pod::warnings(at(new, place), &FieldPath::new(place))
+    pod::warnings(at(new, path), &FieldPath::new(path))
 }
 
 /// Finds what is wrong with the template of a workload whose pods are always restarted. `noun` is
 /// how messages call the workload.
-pub(super) fn validate_restarted(
+pub(super) fn validate_long_running(
     template: &Value,
     noun: &str,
     path: &FieldPath<'_>,
@@ -96,18 +96,23 @@ pub(super) fn validate_restarted(
         return;
     }
     validate(template, path, errors);
-    restarts(template, noun, path, errors);
+    require_restart_always(template, noun, path, errors);
 }
 
 /// The pods of a template must always be restarted. `noun` is how messages call the workload.
-pub(super) fn restarts(template: &Value, noun: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn require_restart_always(
+    template: &Value,
+    noun: &str,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     let spec = path.child("spec");
     let policy = text(template, "spec.restartPolicy");
     if policy != "Always" {
         errors.push(FieldError::not_supported(spec.child("restartPolicy"), policy, &["Always"]));
     }
     if !at(template, "spec.activeDeadlineSeconds").is_null() {
-        let why = format!("activeDeadlineSeconds in {noun} is not Supported");
-        errors.push(FieldError::forbidden(spec.child("activeDeadlineSeconds"), why));
+        let detail = format!("activeDeadlineSeconds in {noun} is not Supported");
+        errors.push(FieldError::forbidden(spec.child("activeDeadlineSeconds"), detail));
     }
 }

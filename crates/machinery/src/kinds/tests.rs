@@ -8,7 +8,7 @@ fn row(group: &str, kind: &str) -> &'static Resource {
     resource::builtin().iter().find(|r| r.group == group && r.kind == kind).unwrap()
 }
 
-fn made(group: &str, kind: &str, mut object: Value) -> Value {
+fn created(group: &str, kind: &str, mut object: Value) -> Value {
     let row = row(group, kind);
     meta::set_type(&mut object, &row.api_version(), kind);
     if meta::name(&object).is_empty() {
@@ -21,17 +21,17 @@ fn made(group: &str, kind: &str, mut object: Value) -> Value {
     crate::defaults::apply(&mut object, schema);
     create(rules(group, kind), schema, &mut object);
     meta::set(&mut object, "uid", "u-1");
-    rules(group, kind).identify(&mut object);
+    rules(group, kind).derive_from_identity(&mut object);
     object
 }
 
 fn paths(group: &str, kind: &str, object: Value) -> Vec<String> {
-    let object = made(group, kind, object);
+    let object = created(group, kind, object);
     validate_create(rules(group, kind), row(group, kind), &object).into_iter().map(|e| e.path).collect()
 }
 
 fn changed(group: &str, kind: &str, object: Value, pointer: &str, value: Value) -> Vec<String> {
-    let old = made(group, kind, object);
+    let old = created(group, kind, object);
     let mut new = old.clone();
     *new.pointer_mut(pointer).unwrap() = value;
     validate_update(rules(group, kind), row(group, kind), &new, &old).into_iter().map(|e| e.path).collect()
@@ -158,7 +158,7 @@ fn minimal_objects_are_whole() {
         ),
     ];
     for (group, kind, object, pointer, expected) in rows {
-        assert_eq!(made(group, kind, object).pointer(pointer), Some(&expected), "{kind} {pointer}");
+        assert_eq!(created(group, kind, object).pointer(pointer), Some(&expected), "{kind} {pointer}");
     }
 }
 
@@ -351,7 +351,7 @@ fn what_may_not_change_is_told() {
 fn generations_count_changes_of_the_spec_only() {
     let rules = rules("apps", "Deployment");
     let schema = schema::builtin("io.k8s.api.apps.v1.Deployment").unwrap();
-    let old = made("apps", "Deployment", workload());
+    let old = created("apps", "Deployment", workload());
     let write = |pointer: &str, value: Value| {
         let mut new = old.clone();
         *new.pointer_mut(pointer).unwrap() = value;
@@ -377,7 +377,7 @@ fn making_an_object_twice_changes_nothing() {
         ("batch", "Job", job()),
         ("", "Service", json!({"spec": {"ports": [{"port": 1}]}})),
     ] {
-        let once = made(group, kind, object);
+        let once = created(group, kind, object);
         let mut twice = once.clone();
         rules(group, kind).default(&mut twice);
         assert_eq!(once, twice, "{kind}");
@@ -396,7 +396,7 @@ fn names_are_checked_by_the_rule_of_the_kind() {
 
 #[test]
 fn deleting_objects_gain_no_finalizers() {
-    let mut old = made("", "ConfigMap", json!({}));
+    let mut old = created("", "ConfigMap", json!({}));
     meta::set(&mut old, "deletionTimestamp", "2024-01-01T00:00:00Z");
     meta::set(&mut old, "finalizers", json!(["a/b"]));
     let mut new = old.clone();
@@ -416,7 +416,7 @@ fn updates_cannot_say_which_object_it_is_or_when_it_goes() {
         let errors = validate_update(config_map, row("", "ConfigMap"), &new, old);
         errors.into_iter().map(|error| error.path).collect::<Vec<String>>()
     };
-    let mut object = made("", "ConfigMap", json!({}));
+    let mut object = created("", "ConfigMap", json!({}));
     let (late, seconds) = ("deletionTimestamp", "deletionGracePeriodSeconds");
     for (key, value) in [("uid", json!("x")), (late, json!("2001-01-01T00:00:00Z")), (seconds, json!(5))] {
         let path = format!("metadata.{key}");

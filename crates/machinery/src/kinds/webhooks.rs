@@ -37,8 +37,8 @@ impl Kind for Configuration {
             let (versions, at_versions) =
                 (list(one, "admissionReviewVersions"), item.child("admissionReviewVersions"));
             if versions.is_empty() {
-                let why = format!("must specify one of {}", REVIEW_VERSIONS.join(", "));
-                errors.push(FieldError::required(at_versions, why));
+                let detail = format!("must specify one of {}", REVIEW_VERSIONS.join(", "));
+                errors.push(FieldError::required(at_versions, detail));
             } else {
                 review_versions(versions, false, &at_versions, errors);
             }
@@ -53,12 +53,12 @@ impl Kind for Configuration {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old)
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW
+        ValidationStep::AS_CREATE
     }
 }
 
@@ -71,13 +71,13 @@ fn webhook(webhook: &Value, mutating: bool, path: &FieldPath<'_>, errors: &mut F
     check::one_of(webhook, "failurePolicy", &match_rules::FAILURE_POLICIES, path, errors);
     check::one_of(webhook, "matchPolicy", &match_rules::MATCH_POLICIES, path, errors);
     if !has(webhook, "sideEffects") {
-        let why = format!("must specify one of {}", SIDE_EFFECTS.join(", "));
-        errors.push(FieldError::required(path.child("sideEffects"), why));
+        let detail = format!("must specify one of {}", SIDE_EFFECTS.join(", "));
+        errors.push(FieldError::required(path.child("sideEffects"), detail));
     }
     check::one_of(webhook, "sideEffects", &SIDE_EFFECTS, path, errors);
     if let Some(seconds) = int(webhook, "timeoutSeconds").filter(|s| !TIMEOUT_S.contains(s)) {
-        let why = "the timeout value must be between 1 and 30 seconds";
-        errors.push(FieldError::invalid(path.child("timeoutSeconds"), seconds, why));
+        let detail = "the timeout value must be between 1 and 30 seconds";
+        errors.push(FieldError::invalid(path.child("timeoutSeconds"), seconds, detail));
     }
     for name in ["namespaceSelector", "objectSelector"] {
         selector::validate(at(webhook, name), &path.child(name), errors);
@@ -85,13 +85,13 @@ fn webhook(webhook: &Value, mutating: bool, path: &FieldPath<'_>, errors: &mut F
     if mutating {
         check::one_of(webhook, "reinvocationPolicy", &["IfNeeded", "Never"], path, errors);
     }
-    client(at(webhook, "clientConfig"), &path.child("clientConfig"), errors);
+    client_config(at(webhook, "clientConfig"), &path.child("clientConfig"), errors);
     let known = DeclaredVariables::request(false);
     match_rules::conditions(list(webhook, "matchConditions"), &known, &path.child("matchConditions"), errors);
 }
 
 /// Whether this server can send reviews of a version.
-pub(super) fn is_known(version: &Value) -> bool {
+pub(super) fn is_supported_version(version: &Value) -> bool {
     version.as_str().is_some_and(|version| REVIEW_VERSIONS.contains(&version))
 }
 
@@ -99,7 +99,7 @@ pub(super) fn is_known(version: &Value) -> bool {
 /// server must be able to send one of them, unless it `knew_none` before.
 pub(super) fn review_versions(
     versions: &[Value],
-    knew_none: bool,
+    allow_unknown: bool,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
@@ -107,19 +107,19 @@ pub(super) fn review_versions(
     for (i, version) in versions.iter().enumerate() {
         let version = version.as_str().unwrap_or_default();
         if seen.insert(version) {
-            check::all(version, names::dns1035_label(version), &path.index(i), errors);
+            check::report_invalid(version, names::dns1035_label(version), &path.index(i), errors);
         } else {
             errors.push(FieldError::invalid(path.index(i), version, "duplicate version"));
         }
     }
-    if !knew_none && !versions.iter().any(is_known) {
-        let why = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
-        errors.push(FieldError::invalid(path, versions.to_vec(), why));
+    if !allow_unknown && !versions.iter().any(is_supported_version) {
+        let detail = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
+        errors.push(FieldError::invalid(path, versions.to_vec(), detail));
     }
 }
 
 /// Finds what is wrong with how a webhook is reached: by URL or through a Service.
-pub(super) fn client(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn client_config(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match (has(config, "url"), has(config, "service")) {
         (true, false) => url(text(config, "url"), &path.child("url"), errors),
         (false, true) => service(at(config, "service"), &path.child("service"), errors),
@@ -129,7 +129,7 @@ pub(super) fn client(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
 
 /// What a URL consists of, as far as webhooks care.
 #[derive(Debug, PartialEq, Eq)]
-struct Parts<'a> {
+struct UrlParts<'a> {
     scheme: &'a str,
     user: Option<&'a str>,
     host: &'a str,
@@ -137,7 +137,7 @@ struct Parts<'a> {
     fragment: &'a str,
 }
 
-impl<'a> Parts<'a> {
+impl<'a> UrlParts<'a> {
     fn parse(url: &'a str) -> Result<Self, String> {
         if url.chars().any(char::is_control) {
             return Err("net/url: invalid control character in URL".to_owned());
@@ -177,17 +177,17 @@ fn is_scheme(text: &str) -> bool {
 }
 
 fn url(url: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let parts = match Parts::parse(url) {
+    let parts = match UrlParts::parse(url) {
         Ok(parts) => parts,
-        Err(why) => {
-            let why = format!("url must be a valid URL: parse {url:?}: {why}{FORM}");
-            errors.push(FieldError::required(path, why));
+        Err(detail) => {
+            let detail = format!("url must be a valid URL: parse {url:?}: {detail}{FORM}");
+            errors.push(FieldError::required(path, detail));
             return;
         }
     };
     if !parts.scheme.eq_ignore_ascii_case("https") {
-        let why = format!("'https' is the only allowed URL scheme{FORM}");
-        errors.push(FieldError::invalid(path, parts.scheme, why));
+        let detail = format!("'https' is the only allowed URL scheme{FORM}");
+        errors.push(FieldError::invalid(path, parts.scheme, detail));
     }
     if parts.host.is_empty() {
         errors.push(FieldError::invalid(path, parts.host, format!("host must be specified{FORM}")));
@@ -205,16 +205,16 @@ fn url(url: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     // kube-apiserver takes one for the other, and clients see the cause where it puts it.
-    for (name, told) in [("namespace", "name"), ("name", "namespace")] {
+    for (name, reported) in [("namespace", "name"), ("name", "namespace")] {
         if text(service, name).is_empty() {
-            errors.push(FieldError::required(path.child(told), ""));
+            errors.push(FieldError::required(path.child(reported), ""));
         }
     }
     let port = int(service, "port").unwrap_or_default();
-    let why = names::port_number(port);
-    if !why.is_empty() {
-        let why = format!("port is not valid: {}", why.join(","));
-        errors.push(FieldError::invalid(path.child("port"), port, why));
+    let detail = names::port_number(port);
+    if !detail.is_empty() {
+        let detail = format!("port is not valid: {}", detail.join(","));
+        errors.push(FieldError::invalid(path.child("port"), port, detail));
     }
     let (target, at_path) = (text(service, "path"), path.child("path"));
     match target {
@@ -233,12 +233,12 @@ fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let steps = rest.as_str();
     for (i, step) in steps.strip_suffix('/').unwrap_or(steps).split('/').enumerate() {
         if step.is_empty() {
-            let why = format!("segment[{i}] may not be empty");
-            errors.push(FieldError::invalid(at_path, target, why));
+            let detail = format!("segment[{i}] may not be empty");
+            errors.push(FieldError::invalid(at_path, target, detail));
             continue;
         }
-        for why in names::dns1123_subdomain(step) {
-            errors.push(FieldError::invalid(at_path, target, format!("segment[{i}]: {why}")));
+        for detail in names::dns1123_subdomain(step) {
+            errors.push(FieldError::invalid(at_path, target, format!("segment[{i}]: {detail}")));
         }
     }
 }
@@ -248,9 +248,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn told(config: &Value) -> Vec<String> {
+    fn errors_of(config: &Value) -> Vec<String> {
         let mut errors = FieldErrors::new();
-        client(config, &FieldPath::new("c"), &mut errors);
+        client_config(config, &FieldPath::new("c"), &mut errors);
         errors.into_iter().map(|error| error.path).collect()
     }
 
@@ -276,9 +276,9 @@ mod tests {
             ),
         ];
         for (config, expected) in rows {
-            assert_eq!(told(&config), expected, "{config}");
+            assert_eq!(errors_of(&config), expected, "{config}");
         }
-        let parts = Parts::parse("https://u@[::1]:443/p?q#f").unwrap();
+        let parts = UrlParts::parse("https://u@[::1]:443/p?q#f").unwrap();
         assert_eq!((parts.user, parts.host, parts.query), (Some("u"), "[::1]:443", "q"));
     }
 

@@ -6,11 +6,11 @@ use serde_json::Value;
 /// The paths of the lists and objects in `applied` that merge as one value.
 pub fn atomics(applied: &Value, schema: &Schema) -> Vec<String> {
     let mut found = Vec::new();
-    look(applied, schema, "", &mut found);
+    collect(applied, schema, "", &mut found);
     found
 }
 
-fn look(value: &Value, schema: &Schema, path: &str, found: &mut Vec<String>) {
+fn collect(value: &Value, schema: &Schema, path: &str, found: &mut Vec<String>) {
     match value {
         Value::Object(map) => {
             if schema.map_type == MapType::Atomic {
@@ -18,7 +18,7 @@ fn look(value: &Value, schema: &Schema, path: &str, found: &mut Vec<String>) {
             }
             for (name, value) in map {
                 if let Some(field) = schema.field(name) {
-                    look(value, field.schema(), &format!("{path}.{name}"), found);
+                    collect(value, field.schema(), &format!("{path}.{name}"), found);
                 }
             }
         }
@@ -28,7 +28,7 @@ fn look(value: &Value, schema: &Schema, path: &str, found: &mut Vec<String>) {
             }
             let Some(item) = schema.item() else { return };
             for (at, value) in items.iter().enumerate() {
-                look(value, item, &format!("{path}[{at}]"), found);
+                collect(value, item, &format!("{path}[{at}]"), found);
             }
         }
         _ => {}

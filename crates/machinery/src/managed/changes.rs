@@ -7,10 +7,10 @@ use coracle_api::schema::Schema;
 use serde_json::Value;
 
 use super::compare::{Comparison, compare};
-use super::entries::{Managers, Owner};
+use super::entries::{Entry, Managers};
 use super::form::FieldContext;
-use super::reset::strip;
-use super::set::Set;
+use super::reset::strip_unowned;
+use super::set::FieldSet;
 use super::update::Writer;
 use crate::convert;
 
@@ -24,7 +24,7 @@ pub(super) struct Changes {
 impl Changes {
     /// What made `old` into `new`, both in the writer's form, of which `schema` is, and in the
     /// forms of `managers`. Where there is no way to a manager's form, the writer's stands for it.
-    pub(super) fn find(
+    pub(super) fn compute(
         old: &Value,
         new: &Value,
         schema: &Schema,
@@ -32,7 +32,7 @@ impl Changes {
         managers: &Managers,
     ) -> Self {
         let changes = |old: &Value, new: &Value, schema: &Schema| {
-            compare(old, new, FieldContext::root(schema)).map(|set| strip(writer.reset.filter(set)))
+            compare(old, new, FieldContext::root(schema)).map(|set| strip_unowned(writer.reset.filter(set)))
         };
         let own = changes(old, new, schema);
         let mut others: BTreeMap<String, Comparison> = BTreeMap::new();
@@ -40,37 +40,37 @@ impl Changes {
             if version == writer.api_version || others.contains_key(version) {
                 continue;
             }
-            let forms = convert::between(old, version).zip(convert::between(new, version));
-            if let Some(((old, schema), (new, _))) = forms {
+            let converted = convert::to_version(old, version).zip(convert::to_version(new, version));
+            if let Some(((old, schema), (new, _))) = converted {
                 others.insert(version.to_owned(), changes(&old, &new, schema));
             }
         }
         Self { own, others }
     }
 
-    fn form(&self, api_version: &str) -> &Comparison {
+    fn comparison(&self, api_version: &str) -> &Comparison {
         self.others.get(api_version).unwrap_or(&self.own)
     }
 
     /// What is new or has another value, in the writer's form.
-    pub(super) fn into_writer_version(self) -> Set {
-        self.own.found
+    pub(super) fn into_writer_version(self) -> FieldSet {
+        self.own.changed
     }
 
     /// What is new or has another value, in the form of a version.
-    pub(super) fn in_version(&self, api_version: &str) -> &Set {
-        &self.form(api_version).found
+    pub(super) fn in_version(&self, api_version: &str) -> &FieldSet {
+        &self.comparison(api_version).changed
     }
 
     /// Takes from a manager what was found and what was removed. Of most writes it has nothing to fear, and what
     /// it owns remains unread.
-    pub(super) fn take_from(&self, owner: &mut Owner) {
-        let form = self.form(&owner.api_version);
-        let sets = [&form.found, &form.removed];
-        if owner.unread.as_ref().is_some_and(|text| !sets.iter().any(|set| set.may_share(text))) {
+    pub(super) fn subtract_from(&self, owner: &mut Entry) {
+        let comparison = self.comparison(&owner.api_version);
+        let sets = [&comparison.changed, &comparison.removed];
+        if owner.unparsed.as_ref().is_some_and(|text| !sets.iter().any(|set| set.may_intersect(text))) {
             return;
         }
-        owner.read();
+        owner.parse_fields();
         sets.iter().for_each(|set| owner.fields.subtract(set));
     }
 }
@@ -78,7 +78,7 @@ impl Changes {
 #[cfg(test)]
 mod tests {
     use super::super::entries::Operation;
-    use super::super::reset::Reset;
+    use super::super::reset::ResetFields;
     use super::super::update::update;
     use super::*;
     use coracle_api::schema;
@@ -86,7 +86,7 @@ mod tests {
     use serde_json::json;
 
     fn writer<'a>(manager: &'a str, api_version: &'a str) -> Writer<'a> {
-        let reset = Reset::of("autoscaling", "horizontalpodautoscalers", "", true);
+        let reset = ResetFields::for_resource("autoscaling", "horizontalpodautoscalers", "", true);
         Writer { manager, api_version, subresource: "", reset, now: Timestamp::UNIX_EPOCH }
     }
 
@@ -99,11 +99,11 @@ mod tests {
             "metadata": {"name": "a"}, "spec": {"maxReplicas": 4, "targetCPUUtilizationPercentage": 55}});
         update(None, &mut object, old_schema, &writer("old", "autoscaling/v1"));
         meta_uid(&mut object);
-        let (stored, _) = convert::between(&object, "autoscaling/v2").unwrap();
+        let (stored, _) = convert::to_version(&object, "autoscaling/v2").unwrap();
         let mut new = stored.clone();
         new["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"] = json!(70);
         update(Some(&stored), &mut new, schema, &writer("new", "autoscaling/v2"));
-        let managers = Managers::of(&new);
+        let managers = Managers::from_object(&new);
         let owned = |manager: &str| {
             let (_, owner) = managers.0.iter().find(|(id, _)| id.manager == manager).unwrap();
             owner.fields.encode()

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use coracle_api::schema::{Schema, Type};
 use serde_json::{Map, Value};
 
-use super::form::{FieldContext, Form, item_element, value_element};
+use super::form::{FieldContext, MergeShape, item_element, value_element};
 
 /// Problems that are told; beyond that an object is only wrong.
 const PROBLEMS_MAX: usize = 100;
@@ -23,60 +23,60 @@ struct Check {
 }
 
 impl Check {
-    fn problem(&mut self, path: &str, why: impl std::fmt::Display) {
+    fn problem(&mut self, path: &str, message: impl std::fmt::Display) {
         if self.problems.len() < PROBLEMS_MAX {
             let colon = if path.is_empty() { "" } else { ": " };
-            self.problems.push(format!("{path}{colon}{why}"));
+            self.problems.push(format!("{path}{colon}{message}"));
         }
     }
 
-    fn value(&mut self, value: &Value, place: FieldContext<'_>, path: &str) {
-        let Some(schema) = place.schema() else { return };
+    fn value(&mut self, value: &Value, context: FieldContext<'_>, path: &str) {
+        let Some(schema) = context.schema() else { return };
         match (schema.ty, value) {
             (_, Value::Null) | (Type::Any, _) => {}
-            (Type::Object, Value::Object(map)) => self.fields(map, schema, place, path),
-            (Type::Object, other) => self.problem(path, format!("expected map, got {}", shown(other))),
-            (Type::Array, Value::Array(items)) => self.items(value, items, place, path),
-            (Type::Array, other) => self.problem(path, format!("expected list, got {}", shown(other))),
+            (Type::Object, Value::Object(map)) => self.fields(map, schema, context, path),
+            (Type::Object, other) => self.problem(path, format!("expected map, got {}", go_repr(other))),
+            (Type::Array, Value::Array(items)) => self.items(value, items, context, path),
+            (Type::Array, other) => self.problem(path, format!("expected list, got {}", go_repr(other))),
             (_, Value::Object(_) | Value::Array(_)) => {
-                self.problem(path, format!("expected {}, got {}", name_of(schema.ty), shown(value)));
+                self.problem(path, format!("expected {}, got {}", type_name(schema.ty), go_repr(value)));
             }
             (Type::String, Value::Number(_) | Value::Bool(_))
             | (Type::Boolean, Value::Number(_) | Value::String(_))
             | (Type::Integer | Type::Number, Value::String(_) | Value::Bool(_)) => {
-                self.problem(path, format!("expected {}, got {}", name_of(schema.ty), shown(value)));
+                self.problem(path, format!("expected {}, got {}", type_name(schema.ty), go_repr(value)));
             }
             _ => {}
         }
     }
 
-    fn fields(&mut self, map: &Map<String, Value>, schema: &Schema, place: FieldContext<'_>, path: &str) {
+    fn fields(&mut self, map: &Map<String, Value>, schema: &Schema, context: FieldContext<'_>, path: &str) {
         for (name, value) in map {
             let path = format!("{path}.{name}");
             if schema.child(name).is_some() {
-                self.value(value, place.child(name), &path);
+                self.value(value, context.child(name), &path);
             } else if !schema.preserve_unknown {
                 self.problem(&path, "field not declared in schema");
             }
         }
     }
 
-    fn items(&mut self, list: &Value, items: &[Value], place: FieldContext<'_>, path: &str) {
-        let form = place.form(list);
+    fn items(&mut self, list: &Value, items: &[Value], context: FieldContext<'_>, path: &str) {
+        let shape = context.shape(list);
         let mut seen = BTreeSet::new();
         for (at, item) in items.iter().enumerate() {
-            let element = match &form {
-                Form::Items(keys, schema, _) => item_element(item, keys, schema),
-                Form::Set => value_element(item),
+            let element = match &shape {
+                MergeShape::Items(keys, schema, _) => item_element(item, keys, schema),
+                MergeShape::Set => value_element(item),
                 _ => {
-                    self.value(item, place.item(), &format!("{path}[{at}]"));
+                    self.value(item, context.item(), &format!("{path}[{at}]"));
                     continue;
                 }
             };
             match element {
-                Err(why) => self.problem(path, format!("element {at}: {why}")),
+                Err(message) => self.problem(path, format!("element {at}: {message}")),
                 Ok(element) => {
-                    self.value(item, place.item(), &format!("{path}{element}"));
+                    self.value(item, context.item(), &format!("{path}{element}"));
                     if seen.contains(&element) {
                         self.problem(path, format!("duplicate entries for key {element}"));
                     }
@@ -87,7 +87,7 @@ impl Check {
     }
 }
 
-fn name_of(ty: Type) -> &'static str {
+fn type_name(ty: Type) -> &'static str {
     match ty {
         Type::Boolean => "boolean",
         Type::Integer | Type::Number => "numeric",
@@ -96,7 +96,7 @@ fn name_of(ty: Type) -> &'static str {
     }
 }
 
-fn shown(value: &Value) -> String {
+fn go_repr(value: &Value) -> String {
     format!("&{{{value}}}")
 }
 

@@ -8,171 +8,176 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::element::Element;
-use super::form::{FieldContext, Form, elements, fields, is_hollow, sorted};
-use super::set::{Branch, Set, pairs};
+use super::element::PathElement;
+use super::form::{FieldContext, MergeShape, elements, fields, is_null_or_empty, sorted};
+use super::set::{Branch, FieldSet, merge_join};
 
 /// What changed.
 #[derive(Debug)]
 pub(super) struct Comparison {
     /// What is new or has another value.
-    pub(super) found: Set,
-    pub(super) removed: Set,
+    pub(super) changed: FieldSet,
+    pub(super) removed: FieldSet,
 }
 
 impl Comparison {
     /// Changes each of the sets.
-    pub(super) fn map(self, change: impl Fn(Set) -> Set) -> Self {
-        Self { found: change(self.found), removed: change(self.removed) }
+    pub(super) fn map(self, change: impl Fn(FieldSet) -> FieldSet) -> Self {
+        Self { changed: change(self.changed), removed: change(self.removed) }
     }
 }
 
 /// Compares two objects at `place`.
-pub(super) fn compare(old: &Value, new: &Value, place: FieldContext<'_>) -> Comparison {
-    let diff = walk(Some(&*sorted(old)), Some(&*sorted(new)), place);
-    Comparison { found: diff.found.below, removed: diff.removed.below }
+pub(super) fn compare(old: &Value, new: &Value, context: FieldContext<'_>) -> Comparison {
+    let diff = walk(Some(&*sorted(old)), Some(&*sorted(new)), context);
+    Comparison { changed: diff.changed.children, removed: diff.removed.children }
 }
 
 /// What changed at and below one path.
 #[derive(Default)]
 struct Diff {
-    found: Branch,
+    changed: Branch,
     removed: Branch,
 }
 
 impl Diff {
     /// Another value, or none.
-    fn changed(differs: bool) -> Self {
-        Self { found: Branch { member: differs, below: Set::default() }, removed: Branch::default() }
+    fn leaf(differs: bool) -> Self {
+        Self {
+            changed: Branch { member: differs, children: FieldSet::default() },
+            removed: Branch::default(),
+        }
     }
 
     /// What changed of an item that is its own value.
     fn scalar(old: Option<&Value>, new: Option<&Value>) -> Self {
-        let member = |member| Branch { member, below: Set::default() };
+        let member = |member| Branch { member, children: FieldSet::default() };
         Self {
-            found: member(old.is_none() && new.is_some()),
+            changed: member(old.is_none() && new.is_some()),
             removed: member(old.is_some() && new.is_none()),
         }
     }
 
     /// Adds what changed at and below `element`, which sorts behind those before.
-    fn push(&mut self, element: Element, part: Self) {
+    fn push(&mut self, element: PathElement, child: Self) {
         // Most paths change in one way only.
-        self.removed.below.push(&element, part.removed);
-        self.found.below.push(element, part.found);
+        self.removed.children.push(&element, child.removed);
+        self.changed.children.push(element, child.changed);
     }
 }
 
 /// Everything at and below a path that only one side has.
-fn everything(value: &Value, place: FieldContext<'_>) -> Branch {
-    let mut below = Set::default();
-    match place.form(value) {
-        Form::Leaf => {}
-        Form::Fields(place) => {
-            let mut parts = place.parts();
+fn all_paths(value: &Value, context: FieldContext<'_>) -> Branch {
+    let mut children = FieldSet::default();
+    match context.shape(value) {
+        MergeShape::Leaf => {}
+        MergeShape::Fields(context) => {
+            let mut cursor = context.cursor();
             for (name, value) in fields(Some(value)).into_iter().flatten() {
-                let part = parts.next(name);
-                below.push(part.element(name), everything(value, part.context()));
+                let child = cursor.seek(name);
+                children.push(child.element(name), all_paths(value, child.context()));
             }
         }
-        form @ (Form::Set | Form::Items(..)) => {
-            let mut items: BTreeMap<Element, Branch> = BTreeMap::new();
-            for (element, item) in elements(Some(value), &form) {
-                let branch = match &form {
-                    Form::Items(_, _, place) if !items.contains_key(&element) => everything(item, *place),
+        shape @ (MergeShape::Set | MergeShape::Items(..)) => {
+            let mut items: BTreeMap<PathElement, Branch> = BTreeMap::new();
+            for (element, item) in elements(Some(value), &shape) {
+                let branch = match &shape {
+                    MergeShape::Items(_, _, context) if !items.contains_key(&element) => {
+                        all_paths(item, *context)
+                    }
                     // Also for items that are there more than once: they count as one value.
                     _ => Branch::leaf(),
                 };
                 items.insert(element, branch);
             }
             for (element, branch) in items {
-                below.push(element, branch);
+                children.push(element, branch);
             }
         }
     }
-    Branch { member: true, below }
+    Branch { member: true, children }
 }
 
-fn walk(old: Option<&Value>, new: Option<&Value>, place: FieldContext<'_>) -> Diff {
+fn walk(old: Option<&Value>, new: Option<&Value>, context: FieldContext<'_>) -> Diff {
     let (old, new) = match (old, new) {
         (Some(old), Some(new)) => (old, new),
-        (None, Some(new)) => return Diff { found: everything(new, place), ..Diff::default() },
-        (Some(old), None) => return Diff { removed: everything(old, place), ..Diff::default() },
+        (None, Some(new)) => return Diff { changed: all_paths(new, context), ..Diff::default() },
+        (Some(old), None) => return Diff { removed: all_paths(old, context), ..Diff::default() },
         (None, None) => return Diff::default(),
     };
-    match place.form(if new.is_null() { old } else { new }) {
-        Form::Leaf => {
-            let mut diff = match place.form(old) {
+    match context.shape(if new.is_null() { old } else { new }) {
+        MergeShape::Leaf => {
+            let mut diff = match context.shape(old) {
                 // Only without a schema: an object gave way to a scalar, and so did what was in it.
-                Form::Fields(place) => walk_fields(old, new, place),
+                MergeShape::Fields(context) => walk_fields(old, new, context),
                 _ => Diff::default(),
             };
-            diff.found.member = old != new;
+            diff.changed.member = old != new;
             diff
         }
         // Nothing on both sides: that it is empty may still be news.
-        _ if is_hollow(Some(old)) && is_hollow(Some(new)) => Diff::changed(old != new),
-        Form::Fields(place) => {
-            let mut diff = walk_fields(old, new, place);
+        _ if is_null_or_empty(Some(old)) && is_null_or_empty(Some(new)) => Diff::leaf(old != new),
+        MergeShape::Fields(context) => {
+            let mut diff = walk_fields(old, new, context);
             // Only without a schema: a scalar gave way to an object.
-            diff.found.member |= !old.is_object() && !old.is_null();
+            diff.changed.member |= !old.is_object() && !old.is_null();
             diff
         }
-        form @ (Form::Set | Form::Items(..)) => walk_items(old, new, &form),
+        shape @ (MergeShape::Set | MergeShape::Items(..)) => walk_items(old, new, &shape),
     }
 }
 
-fn walk_fields(old: &Value, new: &Value, place: FieldContext<'_>) -> Diff {
-    let (mut diff, mut parts) = (Diff::default(), place.parts());
+fn walk_fields(old: &Value, new: &Value, context: FieldContext<'_>) -> Diff {
+    let (mut diff, mut cursor) = (Diff::default(), context.cursor());
     let [old, new] = [old, new].map(|object| fields(Some(object)).into_iter().flatten());
-    for (old, new) in pairs(old, new, |(a, _), (b, _)| a.cmp(b)) {
+    for (old, new) in merge_join(old, new, |(a, _), (b, _)| a.cmp(b)) {
         let Some((name, _)) = old.or(new) else { continue };
         let (mut before, mut after) = (old.map(|(_, value)| value), new.map(|(_, value)| value));
         if before == after {
             continue;
         }
-        let part = parts.next(name);
+        let child = cursor.seek(name);
         match (before, after) {
-            (None, Some(after)) => before = part.absent(after),
-            (Some(before), None) => after = part.absent(before),
+            (None, Some(after)) => before = child.implicit_value(after),
+            (Some(before), None) => after = child.implicit_value(before),
             _ => {}
         }
-        diff.push(part.element(name), walk(before, after, part.context()));
+        diff.push(child.element(name), walk(before, after, child.context()));
     }
     diff
 }
 
 /// Items that are there more than once count as one value.
-fn walk_items(old: &Value, new: &Value, form: &Form<'_>) -> Diff {
-    let mut all: BTreeMap<Element, (Vec<&Value>, Vec<&Value>)> = BTreeMap::new();
-    for (element, item) in elements(Some(old), form) {
+fn walk_items(old: &Value, new: &Value, shape: &MergeShape<'_>) -> Diff {
+    let mut all: BTreeMap<PathElement, (Vec<&Value>, Vec<&Value>)> = BTreeMap::new();
+    for (element, item) in elements(Some(old), shape) {
         all.entry(element).or_default().0.push(item);
     }
-    for (element, item) in elements(Some(new), form) {
+    for (element, item) in elements(Some(new), shape) {
         all.entry(element).or_default().1.push(item);
     }
-    let one = |old: Option<&Value>, new: Option<&Value>| match form {
-        Form::Items(_, _, place) => walk(old, new, *place),
+    let one = |old: Option<&Value>, new: Option<&Value>| match shape {
+        MergeShape::Items(_, _, context) => walk(old, new, *context),
         _ => Diff::scalar(old, new),
     };
     let mut diff = Diff::default();
     for (element, (before, after)) in all {
         let (first_before, first_after) = (before.first().copied(), after.first().copied());
-        let part = match (before.len(), after.len()) {
+        let child = match (before.len(), after.len()) {
             (0..=1, 0..=1) => one(first_before, first_after),
-            (2.., 2..) => Diff::changed(before != after),
+            (2.., 2..) => Diff::leaf(before != after),
             (2.., _) => {
-                let mut part = one(None, first_after);
-                part.removed.member = true;
-                part
+                let mut child = one(None, first_after);
+                child.removed.member = true;
+                child
             }
             _ => {
-                let mut part = one(first_before, None);
-                part.found.member = true;
-                part
+                let mut child = one(first_before, None);
+                child.changed.member = true;
+                child
             }
         };
-        diff.push(element, part);
+        diff.push(element, child);
     }
     diff
 }
@@ -186,7 +191,7 @@ mod tests {
     fn of(definition: &str, old: Value, new: Value) -> [Value; 2] {
         let schema = schema::builtin(definition).unwrap();
         let diff = compare(&old, &new, FieldContext::root(schema));
-        [diff.found.encode(), diff.removed.encode()]
+        [diff.changed.encode(), diff.removed.encode()]
     }
 
     #[test]
@@ -234,10 +239,10 @@ mod tests {
         .unwrap();
         let (object, scalar) = (json!({"spec": {"free": {"a": 1}}}), json!({"spec": {"free": 1}}));
         let diff = compare(&object, &scalar, FieldContext::root(&schema));
-        assert_eq!(diff.found.encode(), json!({"f:spec": {"f:free": {}}}));
+        assert_eq!(diff.changed.encode(), json!({"f:spec": {"f:free": {}}}));
         assert_eq!(diff.removed.encode(), json!({"f:spec": {"f:free": {"f:a": {}}}}));
         let diff = compare(&scalar, &object, FieldContext::root(&schema));
-        assert_eq!(diff.found.encode(), json!({"f:spec": {"f:free": {".": {}, "f:a": {}}}}));
+        assert_eq!(diff.changed.encode(), json!({"f:spec": {"f:free": {".": {}, "f:a": {}}}}));
         assert!(diff.removed.is_empty());
     }
 

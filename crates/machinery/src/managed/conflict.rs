@@ -2,26 +2,26 @@
 
 use coracle_api::Status;
 
-use super::set::Set;
+use super::set::FieldSet;
 
 /// What the application would take from one manager.
 #[derive(Clone, Debug)]
 pub(super) struct Conflict {
     /// The manager, as messages name it.
     pub(super) manager: String,
-    pub(super) fields: Set,
+    pub(super) fields: FieldSet,
 }
 
 impl Conflict {
     /// What is left of the conflict when some fields may be taken.
-    pub(super) fn without(&self, allowed: &Set) -> Option<Self> {
+    pub(super) fn without(&self, allowed: &FieldSet) -> Option<Self> {
         let fields = self.fields.difference(allowed);
         (!fields.is_empty()).then(|| Self { manager: self.manager.clone(), fields })
     }
 }
 
 /// The 409 that names every manager and field.
-pub(super) fn refusal(conflicts: &[Conflict]) -> Status {
+pub(super) fn conflict_status(conflicts: &[Conflict]) -> Status {
     let all: Vec<(&str, String)> = conflicts
         .iter()
         .flat_map(|conflict| {
@@ -31,12 +31,12 @@ pub(super) fn refusal(conflicts: &[Conflict]) -> Status {
     let message = match all.as_slice() {
         [(manager, path)] => format!("Apply failed with 1 conflict: conflict with {manager}: {path}"),
         _ => {
-            let of = |conflict: &Conflict| {
+            let describe = |conflict: &Conflict| {
                 let paths: String =
                     conflict.fields.paths().iter().map(|path| format!("\n- {path}")).collect();
                 format!("conflicts with {}:{paths}", conflict.manager)
             };
-            let lines: Vec<String> = conflicts.iter().map(of).collect();
+            let lines: Vec<String> = conflicts.iter().map(describe).collect();
             format!("Apply failed with {} conflicts: {}", all.len(), lines.join("\n"))
         }
     };

@@ -13,7 +13,7 @@ const KEY_BYTES: usize = 64;
 
 /// One step of a path.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Element {
+pub(super) enum PathElement {
     /// A field of an object, or an entry of a map.
     Field(Str),
     /// An item of a list of type map: its keys and their values, sorted by key.
@@ -24,7 +24,7 @@ pub(super) enum Element {
     Index(i64),
 }
 
-impl Element {
+impl PathElement {
     /// Reads the form that `FieldsV1` has.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (kind, rest) = text.split_once(':')?;
@@ -108,21 +108,21 @@ fn json(value: &impl Serialize) -> String {
 }
 
 /// For those who have an element and hand it on where it may not be needed.
-impl From<&Element> for Element {
-    fn from(element: &Element) -> Self {
+impl From<&PathElement> for PathElement {
+    fn from(element: &PathElement) -> Self {
         element.clone()
     }
 }
 
-impl Eq for Element {}
+impl Eq for PathElement {}
 
-impl PartialOrd for Element {
+impl PartialOrd for PathElement {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Element {
+impl Ord for PathElement {
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
             (Self::Field(a), Self::Field(b)) => a.cmp(b),
@@ -142,7 +142,7 @@ impl Ord for Element {
     }
 }
 
-impl fmt::Display for Element {
+impl fmt::Display for PathElement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Field(name) => write!(f, ".{name}"),
@@ -186,10 +186,10 @@ mod tests {
     #[test]
     fn elements_survive_their_text_form() {
         for text in ["f:a.b/c", r#"k:{"containerPort":80,"protocol":"TCP"}"#, r#"v:"x""#, "v:3", "i:2"] {
-            assert_eq!(Element::parse(text).unwrap().encode(), text);
+            assert_eq!(PathElement::parse(text).unwrap().encode(), text);
         }
         for text in ["", ".", "f", "x:y", "k:3", "v:{", "i:x"] {
-            assert_eq!(Element::parse(text), None, "{text}");
+            assert_eq!(PathElement::parse(text), None, "{text}");
         }
     }
 
@@ -202,7 +202,7 @@ mod tests {
             ("i:2", "[2]"),
         ];
         for (text, shown) in rows {
-            assert_eq!(Element::parse(text).unwrap().to_string(), shown);
+            assert_eq!(PathElement::parse(text).unwrap().to_string(), shown);
         }
     }
 }

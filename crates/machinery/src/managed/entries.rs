@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use coracle_api::{meta, time};
 use serde_json::Value;
 
-use super::set::Set;
+use super::set::FieldSet;
 
 /// Update entries that are kept apart; of more, the oldest become one.
 const UPDATERS_MAX: usize = 10;
@@ -33,7 +33,7 @@ impl Operation {
 
 /// What makes an entry the same manager's. Appliers are the same in every version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Id {
+pub(super) struct ManagerId {
     pub(super) manager: String,
     pub(super) operation: Operation,
     /// The version for updates, empty for applies.
@@ -41,7 +41,7 @@ pub(super) struct Id {
     pub(super) subresource: String,
 }
 
-impl Id {
+impl ManagerId {
     pub(super) fn new(manager: &str, operation: Operation, api_version: &str, subresource: &str) -> Self {
         let version = if operation == Operation::Apply { "" } else { api_version };
         Self {
@@ -67,20 +67,20 @@ impl Id {
 
 /// What one manager owns.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Owner {
+pub(super) struct Entry {
     pub(super) api_version: String,
     /// As stored; none for a manager that never changed anything.
     pub(super) time: Option<String>,
-    pub(super) fields: Set,
+    pub(super) fields: FieldSet,
     /// The JSON of the fields until somebody has to know them; `fields` is empty then.
-    pub(super) unread: Option<String>,
+    pub(super) unparsed: Option<String>,
 }
 
-impl Owner {
+impl Entry {
     /// Finds out about the fields; `None` when they are not valid.
-    pub(super) fn read(&mut self) -> Option<()> {
-        if let Some(text) = self.unread.take() {
-            self.fields = Set::decode(&text.into())?;
+    pub(super) fn parse_fields(&mut self) -> Option<()> {
+        if let Some(text) = self.unparsed.take() {
+            self.fields = FieldSet::decode(&text.into())?;
         }
         Some(())
     }
@@ -88,7 +88,7 @@ impl Owner {
 
 /// All managers of an object.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Managers(pub(super) BTreeMap<Id, Owner>);
+pub(super) struct Managers(pub(super) BTreeMap<ManagerId, Entry>);
 
 impl Managers {
     pub(super) fn is_empty(&self) -> bool {
@@ -97,13 +97,13 @@ impl Managers {
 
     /// Reads entries; `None` when one of them is not valid.
     pub(super) fn decode(entries: &Value) -> Option<Self> {
-        let mut all = Self::list(entries)?;
-        all.0.values_mut().try_for_each(Owner::read)?;
+        let mut all = Self::decode_lazy(entries)?;
+        all.0.values_mut().try_for_each(Entry::parse_fields)?;
         Some(all)
     }
 
     /// As [`Managers::decode`], but what is text is left unread.
-    fn list(entries: &Value) -> Option<Self> {
+    fn decode_lazy(entries: &Value) -> Option<Self> {
         let mut all = BTreeMap::new();
         for entry in entries.as_array().map(Vec::as_slice).unwrap_or_default() {
             let text = |key| meta::text(entry, key);
@@ -116,33 +116,33 @@ impl Managers {
             if api_version.is_empty() || text("fieldsType") != FIELDS_TYPE {
                 return None;
             }
-            let (fields, unread) = match entry.get("fieldsV1") {
-                None | Some(Value::Null) => (Set::default(), None),
-                Some(Value::String(text)) => (Set::default(), Some(text.clone())),
-                Some(fields) => (Set::decode(fields)?, None),
+            let (fields, unparsed) = match entry.get("fieldsV1") {
+                None | Some(Value::Null) => (FieldSet::default(), None),
+                Some(Value::String(text)) => (FieldSet::default(), Some(text.clone())),
+                Some(fields) => (FieldSet::decode(fields)?, None),
             };
-            let id = Id {
+            let id = ManagerId {
                 manager: text("manager").to_owned(),
-                ..Id::new("-", operation, api_version, text("subresource"))
+                ..ManagerId::new("-", operation, api_version, text("subresource"))
             };
             let time = Some(text("time")).filter(|time| !time.is_empty()).map(str::to_owned);
-            all.insert(id, Owner { api_version: api_version.to_owned(), time, fields, unread });
+            all.insert(id, Entry { api_version: api_version.to_owned(), time, fields, unparsed });
         }
         Some(Self(all))
     }
 
     /// The managers of a stored object; what cannot be read is none.
-    pub(super) fn of(object: &Value) -> Self {
+    pub(super) fn from_object(object: &Value) -> Self {
         stored(object).and_then(Self::decode).unwrap_or_default()
     }
 
     /// As [`Managers::of`], for who may not have to know what each of them owns: [`Owner::read`] finds that out.
-    pub(super) fn unread(object: &Value) -> Self {
-        stored(object).and_then(Self::list).unwrap_or_default()
+    pub(super) fn from_object_lazy(object: &Value) -> Self {
+        stored(object).and_then(Self::decode_lazy).unwrap_or_default()
     }
 
     /// Writes the managers into an object.
-    pub(super) fn put(self, object: &mut Value) {
+    pub(super) fn write_to(self, object: &mut Value) {
         meta::set(object, "managedFields", self.encode());
     }
 
@@ -150,30 +150,30 @@ impl Managers {
         if self.is_empty() {
             return Value::Null;
         }
-        let mut entries: Vec<(Id, Owner)> = self.0.into_iter().collect();
+        let mut entries: Vec<(ManagerId, Entry)> = self.0.into_iter().collect();
         entries.sort_by(order);
         entries.into_iter().map(encode).collect()
     }
 
     /// Forgets managers that own nothing.
     pub(super) fn drop_empty(&mut self) {
-        self.0.retain(|_, owner| owner.unread.is_some() || !owner.fields.is_empty());
+        self.0.retain(|_, owner| owner.unparsed.is_some() || !owner.fields.is_empty());
     }
 
     /// Makes one of the oldest updaters when there are too many.
-    pub(super) fn cap(&mut self) {
+    pub(super) fn cap_updaters(&mut self) {
         let updaters = || self.0.iter().filter(|(id, _)| id.operation == Operation::Update);
         let mut left = updaters().count();
         if left <= UPDATERS_MAX {
             return;
         }
-        let mut updaters: Vec<(i64, Id)> =
+        let mut updaters: Vec<(i64, ManagerId)> =
             updaters().map(|(id, owner)| (seconds(owner), id.clone())).collect();
         updaters.sort();
         for owner in self.0.values_mut() {
-            owner.read();
+            owner.parse_fields();
         }
-        let mut first_of: BTreeMap<String, Id> = BTreeMap::new();
+        let mut first_of: BTreeMap<String, ManagerId> = BTreeMap::new();
         for (_, id) in updaters {
             if left <= UPDATERS_MAX {
                 return;
@@ -183,7 +183,7 @@ impl Managers {
                 first_of.insert(version, id);
                 continue;
             };
-            let bucket = Id::new(ANCIENT, Operation::Update, &version, "");
+            let bucket = ManagerId::new(ANCIENT, Operation::Update, &version, "");
             if !self.0.contains_key(&bucket)
                 && let Some(owner) = self.0.remove(first)
             {
@@ -204,11 +204,11 @@ fn stored(object: &Value) -> Option<&Value> {
     object.get("metadata")?.get("managedFields")
 }
 
-fn seconds(owner: &Owner) -> i64 {
+fn seconds(owner: &Entry) -> i64 {
     owner.time.as_deref().and_then(time::parse).map_or(i64::MIN, |time| time.as_second())
 }
 
-fn order((a, a_owner): &(Id, Owner), (b, b_owner): &(Id, Owner)) -> Ordering {
+fn order((a, a_owner): &(ManagerId, Entry), (b, b_owner): &(ManagerId, Entry)) -> Ordering {
     a.operation
         .cmp(&b.operation)
         .then_with(|| seconds(a_owner).cmp(&seconds(b_owner)))
@@ -217,11 +217,11 @@ fn order((a, a_owner): &(Id, Owner), (b, b_owner): &(Id, Owner)) -> Ordering {
         .then_with(|| a.subresource.cmp(&b.subresource))
 }
 
-fn encode((id, owner): (Id, Owner)) -> Value {
+fn encode((id, owner): (ManagerId, Entry)) -> Value {
     let texts = [
         ("apiVersion", Some(owner.api_version)),
         ("fieldsType", Some(FIELDS_TYPE.to_owned())),
-        ("fieldsV1", Some(owner.unread.unwrap_or_else(|| owner.fields.text()))),
+        ("fieldsV1", Some(owner.unparsed.unwrap_or_else(|| owner.fields.to_json()))),
         ("manager", Some(id.manager)),
         ("operation", Some(id.operation.as_str().to_owned())),
         ("subresource", Some(id.subresource).filter(|name| !name.is_empty())),
@@ -254,7 +254,7 @@ mod tests {
             entry("a", "Update", late)
         ]);
         let mut object = json!({});
-        Managers::decode(&given).unwrap().put(&mut object);
+        Managers::decode(&given).unwrap().write_to(&mut object);
         let names: Vec<&str> = object["metadata"]["managedFields"]
             .as_array()
             .unwrap()
@@ -262,7 +262,7 @@ mod tests {
             .map(|e| e["manager"].as_str().unwrap())
             .collect();
         assert_eq!(names, ["d", "z", "b", "a", "c"]);
-        assert_eq!(Managers::of(&object), Managers::decode(&given).unwrap());
+        assert_eq!(Managers::from_object(&object), Managers::decode(&given).unwrap());
     }
 
     #[test]
@@ -282,9 +282,9 @@ mod tests {
             .map(|n| entry(&format!("m{n:02}"), "Update", &format!("2024-05-06T07:08:{n:02}Z")))
             .collect();
         let mut managers = Managers::decode(&json!(entries)).unwrap();
-        managers.cap();
+        managers.cap_updaters();
         assert_eq!(managers.0.len(), UPDATERS_MAX);
-        let bucket = &managers.0[&Id::new(ANCIENT, Operation::Update, "v1", "")];
+        let bucket = &managers.0[&ManagerId::new(ANCIENT, Operation::Update, "v1", "")];
         assert_eq!(bucket.fields.encode(), json!({"f:data": {"f:m00": {}, "f:m01": {}, "f:m02": {}}}));
         assert_eq!(bucket.time.as_deref(), Some("2024-05-06T07:08:02Z"));
     }

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use coracle_api::schema::{Field, ListType, MapType, Schema, Type};
 use serde_json::{Map, Value};
 
-use super::element::Element;
+use super::element::PathElement;
 
 /// Fields that are objects by value in Go, whatever the kind: never absent.
-const VALUES: &[&str] = &["metadata", "spec", "status"];
+const STRUCT_FIELDS: &[&str] = &["metadata", "spec", "status"];
 /// Further ones: the definition and the field.
-const VALUES_OF: &[(&str, &str)] = &[
+const STRUCT_FIELDS_BY_TYPE: &[(&str, &str)] = &[
     ("Container", "resources"),
     ("ContainerStatus", "lastState"),
     ("ContainerStatus", "state"),
@@ -41,14 +41,14 @@ const VALUES_OF: &[(&str, &str)] = &[
 /// Selectors are pointers in Go even where they are required.
 const SELECTOR: &str = "LabelSelector";
 /// Required lists that Go leaves out when they are empty; it writes `null` for the others.
-const LEFT_OUT: &[(&str, &str)] = &[("ValidatingAdmissionPolicyBindingSpec", "validationActions")];
+const OMIT_EMPTY: &[(&str, &str)] = &[("ValidatingAdmissionPolicyBindingSpec", "validationActions")];
 
 /// What refers to an object by a name that Go leaves out when it is empty, and that is a key all the same.
 const REFERENCE: &str = "LocalObjectReference";
 
-static NO_TEXT: Value = Value::String(String::new());
+static EMPTY_STRING: Value = Value::String(String::new());
 static EMPTY: std::sync::LazyLock<Value> = std::sync::LazyLock::new(|| Value::Object(Map::new()));
-static NOTHING: Value = Value::Null;
+static NULL: Value = Value::Null;
 
 /// Whether objects have their fields as they came. They do in a program of which any crate turns on
 /// serde_json's `preserve_order`, as tests that embed a cluster may: then their map is no `BTreeMap`.
@@ -74,7 +74,7 @@ pub(super) struct FieldContext<'a> {
 }
 
 /// How a value merges.
-pub(super) enum Form<'a> {
+pub(super) enum MergeShape<'a> {
     /// As one value.
     Leaf,
     /// Field by field.
@@ -92,21 +92,21 @@ impl<'a> FieldContext<'a> {
     }
 
     /// How `value` merges here.
-    pub(super) fn form(self, value: &Value) -> Form<'a> {
+    pub(super) fn shape(self, value: &Value) -> MergeShape<'a> {
         let Some(schema) = self.schema else {
-            return if value.is_object() { Form::Fields(self) } else { Form::Leaf };
+            return if value.is_object() { MergeShape::Fields(self) } else { MergeShape::Leaf };
         };
         match schema.ty {
-            Type::Object if schema.map_type == MapType::Granular => Form::Fields(self),
+            Type::Object if schema.map_type == MapType::Granular => MergeShape::Fields(self),
             Type::Array => match (&schema.list_type, schema.item()) {
-                (ListType::Set, _) => Form::Set,
-                (ListType::Map(keys), Some(item)) => Form::Items(keys, item, self.at(item)),
-                _ => Form::Leaf,
+                (ListType::Set, _) => MergeShape::Set,
+                (ListType::Map(keys), Some(item)) => MergeShape::Items(keys, item, self.at(item)),
+                _ => MergeShape::Leaf,
             },
             Type::Any if self.custom && value.is_object() => {
-                Form::Fields(Self { schema: None, custom: true })
+                MergeShape::Fields(Self { schema: None, custom: true })
             }
-            _ => Form::Leaf,
+            _ => MergeShape::Leaf,
         }
     }
 
@@ -116,13 +116,13 @@ impl<'a> FieldContext<'a> {
 
     /// The place of a field.
     pub(super) fn child(self, name: &str) -> Self {
-        Member { whole: self, field: self.schema.and_then(|schema| schema.field(name)) }.context()
+        Member { parent: self, field: self.schema.and_then(|schema| schema.field(name)) }.context()
     }
 
     /// The parts of an object here.
-    pub(super) fn parts(self) -> FieldCursor<'a> {
+    pub(super) fn cursor(self) -> FieldCursor<'a> {
         FieldCursor {
-            whole: self,
+            parent: self,
             fields: self.schema.map(|schema| schema.fields.as_slice()).unwrap_or_default(),
         }
     }
@@ -136,7 +136,7 @@ impl<'a> FieldContext<'a> {
     }
 
     /// Whether `name` is a field that the schema names, not an entry of a map.
-    pub(super) fn names(self, name: &str) -> bool {
+    pub(super) fn declares(self, name: &str) -> bool {
         self.schema.is_some_and(|schema| schema.field(name).is_some())
     }
 
@@ -149,7 +149,7 @@ impl<'a> FieldContext<'a> {
 /// The parts of an object, which are asked for in the order of their names, so that one walk over the
 /// schema's fields finds them all.
 pub(super) struct FieldCursor<'a> {
-    whole: FieldContext<'a>,
+    parent: FieldContext<'a>,
     /// The fields that do not sort before the last name that was asked for.
     fields: &'a [Field],
 }
@@ -157,24 +157,25 @@ pub(super) struct FieldCursor<'a> {
 impl<'a> FieldCursor<'a> {
     /// Fields that are passed one by one before the rest is searched: a custom resource may have
     /// thousands, of which each item of a long list names the last.
-    const NEAR: usize = 8;
+    const LINEAR_SCAN_MAX: usize = 8;
 
     /// The part called `name`, which sorts behind those before.
-    pub(super) fn next(&mut self, name: &str) -> Member<'a> {
+    pub(super) fn seek(&mut self, name: &str) -> Member<'a> {
         let is_before = |field: &Field| *field.name < *name;
-        let mut passed = self.fields.iter().take(Self::NEAR).take_while(|field| is_before(field)).count();
-        if passed == Self::NEAR {
-            passed += self.fields[passed..].partition_point(is_before);
+        let mut skipped =
+            self.fields.iter().take(Self::LINEAR_SCAN_MAX).take_while(|field| is_before(field)).count();
+        if skipped == Self::LINEAR_SCAN_MAX {
+            skipped += self.fields[skipped..].partition_point(is_before);
         }
-        self.fields = &self.fields[passed..];
-        Member { whole: self.whole, field: self.fields.first().filter(|field| *field.name == *name) }
+        self.fields = &self.fields[skipped..];
+        Member { parent: self.parent, field: self.fields.first().filter(|field| *field.name == *name) }
     }
 }
 
 /// A part of an object: a field, or an entry of a map.
 #[derive(Clone, Copy)]
 pub(super) struct Member<'a> {
-    whole: FieldContext<'a>,
+    parent: FieldContext<'a>,
     /// The field, where the schema names it.
     field: Option<&'a Field>,
 }
@@ -182,31 +183,31 @@ pub(super) struct Member<'a> {
 impl<'a> Member<'a> {
     /// The place of its value.
     pub(super) fn context(self) -> FieldContext<'a> {
-        let additional = || self.whole.schema.and_then(|schema| schema.additional.as_ref());
+        let additional = || self.parent.schema.and_then(|schema| schema.additional.as_ref());
         match self.field.map(|field| &field.node).or_else(additional) {
-            Some(node) => self.whole.at(node.schema()),
-            None => FieldContext { schema: None, custom: self.whole.custom },
+            Some(node) => self.parent.at(node.schema()),
+            None => FieldContext { schema: None, custom: self.parent.custom },
         }
     }
 
     /// The step of a path that leads to it; `name` is its name.
-    pub(super) fn element(self, name: &str) -> Element {
+    pub(super) fn element(self, name: &str) -> PathElement {
         // The names of built-in fields are there as long as the program runs: nothing is copied.
-        Element::Field(self.field.map_or_else(|| name.to_owned().into(), |field| field.name.clone()))
+        PathElement::Field(self.field.map_or_else(|| name.to_owned().into(), |field| field.name.clone()))
     }
 
     /// What it counts as where it is absent from an object that is there, and the other side has
     /// `other`: Go has values where JSON may leave a field out.
-    pub(super) fn absent(self, other: &Value) -> Option<&'static Value> {
-        let schema = self.whole.schema.filter(|_| !self.whole.custom)?;
+    pub(super) fn implicit_value(self, other: &Value) -> Option<&'static Value> {
+        let schema = self.parent.schema.filter(|_| !self.parent.custom)?;
         let field = self.field?;
-        let is_left_out = || LEFT_OUT.contains(&(schema.short_definition(), &*field.name));
+        let is_left_out = || OMIT_EMPTY.contains(&(schema.short_definition(), &*field.name));
         match field.schema().ty {
             // Go writes `null` for the same fields on both sides. Any other was stated by an applier.
-            _ if other.is_null() => (field.required || field.node.default.is_some()).then_some(&NOTHING),
-            Type::Object if is_value(schema, field) => Some(&EMPTY),
-            Type::Array if field.required && !is_left_out() => Some(&NOTHING),
-            Type::String | Type::Integer | Type::Boolean if field.required || is_written(field) => {
+            _ if other.is_null() => (field.required || field.node.default.is_some()).then_some(&NULL),
+            Type::Object if is_struct_value(schema, field) => Some(&EMPTY),
+            Type::Array if field.required && !is_left_out() => Some(&NULL),
+            Type::String | Type::Integer | Type::Boolean if field.required || is_always_serialized(field) => {
                 zero(other)
             }
             _ => None,
@@ -215,15 +216,15 @@ impl<'a> Member<'a> {
 }
 
 /// Whether Go has an object there even when it is empty.
-fn is_value(schema: &Schema, field: &Field) -> bool {
+fn is_struct_value(schema: &Schema, field: &Field) -> bool {
     !field.schema().is_map()
         && ((field.required && field.schema().short_definition() != SELECTOR)
-            || VALUES.contains(&&*field.name)
-            || VALUES_OF.contains(&(schema.short_definition(), &*field.name)))
+            || STRUCT_FIELDS.contains(&&*field.name)
+            || STRUCT_FIELDS_BY_TYPE.contains(&(schema.short_definition(), &*field.name)))
 }
 
 /// Whether Go writes the field even when it is zero, which is then what an absent one becomes.
-fn is_written(field: &Field) -> bool {
+fn is_always_serialized(field: &Field) -> bool {
     field.zero_is_absent && field.node.default.is_some()
 }
 
@@ -242,7 +243,7 @@ pub(super) fn item_element(
     item: &Value,
     keys: &[Cow<'static, str>],
     schema: &Schema,
-) -> Result<Element, String> {
+) -> Result<PathElement, String> {
     let Some(map) = item.as_object() else {
         return Err(match item {
             Value::Null => "associative list with keys may not have a null element".to_owned(),
@@ -252,7 +253,7 @@ pub(super) fn item_element(
     let mut found = Vec::with_capacity(keys.len());
     for key in keys {
         let default = || {
-            let unnamed = (schema.short_definition() == REFERENCE).then_some(&NO_TEXT);
+            let unnamed = (schema.short_definition() == REFERENCE).then_some(&EMPTY_STRING);
             schema.field(key).and_then(|field| field.node.default.as_deref()).or(unnamed)
         };
         let value = map.get(&**key).or_else(default);
@@ -266,34 +267,34 @@ pub(super) fn item_element(
         ));
     }
     found.sort_by(|a, b| a.0.cmp(&b.0));
-    Ok(Element::Key(found))
+    Ok(PathElement::Key(found))
 }
 
 /// The element of an item in a list of type set.
 ///
 /// # Errors
 /// Why the item has no element.
-pub(super) fn value_element(item: &Value) -> Result<Element, String> {
+pub(super) fn value_element(item: &Value) -> Result<PathElement, String> {
     match item {
         Value::Object(_) => Err("associative list without keys has an element that's a map type".to_owned()),
         Value::Array(_) => Err("not supported: associative list with lists as elements".to_owned()),
         Value::Null => Err("associative list without keys has an element that's an explicit null".to_owned()),
-        scalar => Ok(Element::Value(scalar.clone())),
+        scalar => Ok(PathElement::Value(scalar.clone())),
     }
 }
 
 /// The items of a list of type map or set with their elements; those without one are left out.
-pub(super) fn elements<'v>(list: Option<&'v Value>, form: &Form<'_>) -> Vec<(Element, &'v Value)> {
+pub(super) fn elements<'v>(list: Option<&'v Value>, shape: &MergeShape<'_>) -> Vec<(PathElement, &'v Value)> {
     let items = list.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let of = |item: &Value| match form {
-        Form::Items(keys, schema, _) => item_element(item, keys, schema),
+    let element_of = |item: &Value| match shape {
+        MergeShape::Items(keys, schema, _) => item_element(item, keys, schema),
         _ => value_element(item),
     };
-    items.iter().filter_map(|item| Some((of(item).ok()?, item))).collect()
+    items.iter().filter_map(|item| Some((element_of(item).ok()?, item))).collect()
 }
 
 /// Whether a value is nothing or an empty list or object.
-pub(super) fn is_hollow(value: Option<&Value>) -> bool {
+pub(super) fn is_null_or_empty(value: Option<&Value>) -> bool {
     match value {
         None | Some(Value::Null) => true,
         Some(Value::Object(map)) => map.is_empty(),
@@ -316,10 +317,10 @@ mod tests {
     fn parts_are_found_however_far_apart_they_are() {
         let schema = schema::builtin("io.k8s.api.core.v1.PodSpec").unwrap();
         for step in 1..schema.fields.len() {
-            let mut parts = FieldContext::root(schema).parts();
+            let mut parts = FieldContext::root(schema).cursor();
             for field in schema.fields.iter().step_by(step) {
-                assert_eq!(parts.next(&field.name).field.map(|found| &found.name), Some(&field.name));
-                assert!(parts.next(&format!("{}-", field.name)).field.is_none());
+                assert_eq!(parts.seek(&field.name).field.map(|found| &found.name), Some(&field.name));
+                assert!(parts.seek(&format!("{}-", field.name)).field.is_none());
             }
         }
     }

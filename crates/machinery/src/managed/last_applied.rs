@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::compare::compare;
 use super::form::FieldContext;
-use super::owned::owned;
-use super::set::Set;
+use super::owned::field_set;
+use super::set::FieldSet;
 
 /// The annotation.
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -16,14 +16,14 @@ const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// What the annotation says as the live object still has it; `None` without one in this version.
-pub(super) fn owned_by_annotation(live: &Value, schema: &Schema, api_version: &str) -> Option<Set> {
+pub(super) fn owned_by_annotation(live: &Value, schema: &Schema, api_version: &str) -> Option<FieldSet> {
     let last: Value = serde_json::from_str(meta::annotation(live, ANNOTATION)?).ok()?;
     if !last.is_object() || meta::api_version(&last) != api_version {
         return None;
     }
-    let place = FieldContext::root(schema);
-    let changes = compare(&last, live, place);
-    Some(owned(&last, place).difference(&changes.found).difference(&changes.removed))
+    let context = FieldContext::root(schema);
+    let changes = compare(&last, live, context);
+    Some(field_set(&last, context).difference(&changes.changed).difference(&changes.removed))
 }
 
 /// Writes what was applied into the annotation, if there is one and it has room.
@@ -37,7 +37,7 @@ pub(super) fn refresh(object: &mut Value, applied: &Value) {
     {
         annotations.remove(ANNOTATION);
     }
-    let text = escaped(&format!("{applied}\n"));
+    let text = escape_html(&format!("{applied}\n"));
     let Some(annotations) = object.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) else {
         return;
     };
@@ -49,7 +49,7 @@ pub(super) fn refresh(object: &mut Value, applied: &Value) {
 }
 
 /// JSON as Go writes it, which is safe to stand in HTML and in scripts.
-fn escaped(json: &str) -> String {
+fn escape_html(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for c in json.chars() {
         match c {

@@ -8,21 +8,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::{Map, Value};
 
-use super::element::Element;
-use super::form::{FieldContext, Form, elements, fields, is_hollow};
+use super::element::PathElement;
+use super::form::{FieldContext, MergeShape, elements, fields, is_null_or_empty};
 
 /// The live object with the applied one laid over it.
-pub(super) fn merge(live: &Value, applied: &Value, place: FieldContext<'_>) -> Value {
-    walk(Some(live), Some(applied), place).unwrap_or_default()
+pub(super) fn merge(live: &Value, applied: &Value, context: FieldContext<'_>) -> Value {
+    walk(Some(live), Some(applied), context).unwrap_or_default()
 }
 
-fn walk(live: Option<&Value>, applied: Option<&Value>, place: FieldContext<'_>) -> Option<Value> {
+fn walk(live: Option<&Value>, applied: Option<&Value>, context: FieldContext<'_>) -> Option<Value> {
     let applied_or_live = || applied.or(live).cloned();
-    let shown = applied.filter(|v| !v.is_null()).or(live.filter(|v| !v.is_null()))?;
-    match place.form(shown) {
-        Form::Leaf => applied_or_live(),
-        _ if is_hollow(live) && is_hollow(applied) => applied_or_live(),
-        Form::Fields(place) => {
+    let sample = applied.filter(|v| !v.is_null()).or(live.filter(|v| !v.is_null()))?;
+    match context.shape(sample) {
+        MergeShape::Leaf => applied_or_live(),
+        _ if is_null_or_empty(live) && is_null_or_empty(applied) => applied_or_live(),
+        MergeShape::Fields(context) => {
             let (live, applied) = (fields(live), fields(applied));
             let mut out = Map::new();
             for (name, value) in live.into_iter().flatten() {
@@ -30,7 +30,7 @@ fn walk(live: Option<&Value>, applied: Option<&Value>, place: FieldContext<'_>) 
                     None => Some(value.clone()),
                     // Both are nothing: it stays what it is.
                     Some(Value::Null) if value.is_null() => Some(Value::Null),
-                    found => walk(Some(value), found, place.child(name)),
+                    found => walk(Some(value), found, context.child(name)),
                 };
                 out.extend(merged.map(|merged| (name.clone(), merged)));
             }
@@ -39,35 +39,39 @@ fn walk(live: Option<&Value>, applied: Option<&Value>, place: FieldContext<'_>) 
                     let merged = if value.is_null() {
                         Some(Value::Null)
                     } else {
-                        walk(None, Some(value), place.child(name))
+                        walk(None, Some(value), context.child(name))
                     };
                     out.extend(merged.map(|merged| (name.clone(), merged)));
                 }
             }
             Some(Value::Object(out))
         }
-        form @ (Form::Set | Form::Items(..)) => {
-            let items = walk_items(&elements(live, &form), &elements(applied, &form), &form);
+        shape @ (MergeShape::Set | MergeShape::Items(..)) => {
+            let items = walk_items(&elements(live, &shape), &elements(applied, &shape), &shape);
             (!items.is_empty()).then_some(Value::Array(items))
         }
     }
 }
 
-fn walk_items(live: &[(Element, &Value)], applied: &[(Element, &Value)], form: &Form<'_>) -> Vec<Value> {
-    let merged = |live: Option<&Value>, applied: Option<&Value>| match form {
-        Form::Items(_, _, place) => walk(live, applied, *place),
+fn walk_items(
+    live: &[(PathElement, &Value)],
+    applied: &[(PathElement, &Value)],
+    shape: &MergeShape<'_>,
+) -> Vec<Value> {
+    let merged = |live: Option<&Value>, applied: Option<&Value>| match shape {
+        MergeShape::Items(_, _, context) => walk(live, applied, *context),
         _ => applied.or(live).cloned(),
     };
     // An item that is there twice is not merged with: it gives way as a whole.
-    let mut known: BTreeMap<&Element, Option<&Value>> = BTreeMap::new();
+    let mut known: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
     for (element, item) in live {
         known.entry(element).and_modify(|found| *found = None).or_insert(Some(item));
     }
-    let named: BTreeSet<&Element> = applied.iter().map(|(element, _)| element).collect();
+    let named: BTreeSet<&PathElement> = applied.iter().map(|(element, _)| element).collect();
     // The items on both sides, in applied order: the next of them is the one to meet.
-    let mut shared: VecDeque<&Element> =
+    let mut shared: VecDeque<&PathElement> =
         applied.iter().map(|(element, _)| element).filter(|element| known.contains_key(element)).collect();
-    let mut done: BTreeSet<&Element> = BTreeSet::new();
+    let mut done: BTreeSet<&PathElement> = BTreeSet::new();
     let mut out = Vec::with_capacity(live.len().max(applied.len()));
     let (mut l, mut a) = (0, 0);
     while l < live.len() || a < applied.len() {

@@ -30,12 +30,12 @@ mod set;
 mod text;
 mod update;
 
-pub use apply::{apply, check_statement, unfit};
+pub use apply::{apply, check_applied, conversion_failure};
 pub use atomics::atomics;
-pub use reset::Reset;
+pub use reset::ResetFields;
 pub use scale::{apply_scale, update_scale};
-pub use text::{parse_fields_v1, read};
-pub use update::{Writer, same_but_times, update};
+pub use text::{parse_fields_v1, parse_stored};
+pub use update::{Writer, equal_ignoring_times, update};
 
 #[cfg(test)]
 mod tests;

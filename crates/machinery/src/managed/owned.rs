@@ -4,47 +4,49 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::element::Element;
-use super::form::{FieldContext, Form, elements, is_hollow, sorted};
-use super::set::{Branch, Set};
+use super::element::PathElement;
+use super::form::{FieldContext, MergeShape, elements, is_null_or_empty, sorted};
+use super::set::{Branch, FieldSet};
 
 /// The set of an object at `place`.
-pub(super) fn owned(value: &Value, place: FieldContext<'_>) -> Set {
-    branch(&sorted(value), place).below
+pub(super) fn field_set(value: &Value, context: FieldContext<'_>) -> FieldSet {
+    branch(&sorted(value), context).children
 }
 
-fn branch(value: &Value, place: FieldContext<'_>) -> Branch {
-    match place.form(value) {
-        Form::Leaf => Branch::leaf(),
-        Form::Fields(place) => Branch { member: false, below: fields(value, place) },
-        form @ (Form::Set | Form::Items(..)) => Branch { member: false, below: items(value, &form) },
+fn branch(value: &Value, context: FieldContext<'_>) -> Branch {
+    match context.shape(value) {
+        MergeShape::Leaf => Branch::leaf(),
+        MergeShape::Fields(context) => Branch { member: false, children: fields(value, context) },
+        shape @ (MergeShape::Set | MergeShape::Items(..)) => {
+            Branch { member: false, children: items(value, &shape) }
+        }
     }
 }
 
-fn fields(value: &Value, place: FieldContext<'_>) -> Set {
-    let mut set = Set::default();
+fn fields(value: &Value, context: FieldContext<'_>) -> FieldSet {
+    let mut set = FieldSet::default();
     for (name, value) in value.as_object().into_iter().flatten() {
-        let mut branch = branch(value, place.child(name));
-        let empty = value.is_null() || (value.is_object() && is_hollow(Some(value)));
-        branch.member |= empty || !place.names(name);
-        set.push(Element::Field(name.clone().into()), branch);
+        let mut branch = branch(value, context.child(name));
+        let empty = value.is_null() || (value.is_object() && is_null_or_empty(Some(value)));
+        branch.member |= empty || !context.declares(name);
+        set.push(PathElement::Field(name.clone().into()), branch);
     }
     set
 }
 
 /// Items that are there more than once are owned as one, without what is in them.
-fn items(value: &Value, form: &Form<'_>) -> Set {
-    let mut all: BTreeMap<Element, Vec<&Value>> = BTreeMap::new();
-    for (element, item) in elements(Some(value), form) {
+fn items(value: &Value, shape: &MergeShape<'_>) -> FieldSet {
+    let mut all: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
+    for (element, item) in elements(Some(value), shape) {
         all.entry(element).or_default().push(item);
     }
-    let mut set = Set::default();
+    let mut set = FieldSet::default();
     for (element, items) in &all {
-        let below = match (form, items.as_slice()) {
-            (Form::Items(_, _, place), [item]) => branch(item, *place).below,
-            _ => Set::default(),
+        let children = match (shape, items.as_slice()) {
+            (MergeShape::Items(_, _, context), [item]) => branch(item, *context).children,
+            _ => FieldSet::default(),
         };
-        set.push(element, Branch { member: true, below });
+        set.push(element, Branch { member: true, children });
     }
     set
 }
@@ -65,7 +67,7 @@ mod tests {
             "f:spec": {"f:nodeSelector": {}, "f:containers": {"k:{\"name\":\"c\"}": {".": {}, "f:name": {}, "f:args": {},
                 "f:env": {"k:{\"name\":\"A\"}": {}}, "f:resources": {},
                 "f:ports": {"k:{\"containerPort\":80,\"protocol\":\"TCP\"}": {".": {}, "f:containerPort": {}}}}}}});
-        assert_eq!(owned(&pod, FieldContext::root(schema)).encode(), want);
+        assert_eq!(field_set(&pod, FieldContext::root(schema)).encode(), want);
     }
 
     #[test]
@@ -75,7 +77,7 @@ mod tests {
         .unwrap();
         let object = json!({"spec": {"any": {"a": [1]}, "free": {"b": {"c": 1}}, "list": [{}]}});
         let want = json!({"f:spec": {"f:any": {"f:a": {".": {}}}, "f:free": {".": {}, "f:b": {".": {}, "f:c": {}}}, "f:list": {}}});
-        let got = owned(&object, FieldContext::root(&schema)).encode();
+        let got = field_set(&object, FieldContext::root(&schema)).encode();
         assert_eq!(got["f:spec"]["f:free"], want["f:spec"]["f:free"]);
         assert_eq!(got["f:spec"]["f:list"], json!({}));
         assert_eq!(got["f:spec"]["f:any"], json!({"f:a": {}}));

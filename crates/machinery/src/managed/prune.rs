@@ -3,87 +3,95 @@
 
 use serde_json::Value;
 
-use super::element::Element;
-use super::form::{FieldContext, Form, item_element, value_element};
-use super::owned::owned;
-use super::set::{Branch, Set};
+use super::element::PathElement;
+use super::form::{FieldContext, MergeShape, item_element, value_element};
+use super::owned::field_set;
+use super::set::{Branch, FieldSet};
 
 /// `merged` without what `last` owned and `others` (all managers, with what is applied now) do not.
-pub(super) fn prune(merged: Value, last: &Set, others: &Set, place: FieldContext<'_>) -> Value {
+pub(super) fn prune(merged: Value, last: &FieldSet, others: &FieldSet, context: FieldContext<'_>) -> Value {
     if last.is_empty() {
         return merged;
     }
-    let last = with_fields(last, place);
-    let all = with_fields(&owned(&merged, place), place);
+    let last = with_parent_fields(last, context);
+    let all = with_parent_fields(&field_set(&merged, context), context);
     // Back comes what somebody owns, and what was never the manager's.
-    let kept = present(&merged, &last, place).union(&with_fields(others, place));
+    let kept = remaining_fields(&merged, &last, context).union(&with_parent_fields(others, context));
     let abandoned = all.difference(&kept);
     if abandoned.is_empty() {
         return merged;
     }
-    let gone = all.difference(&present(&merged, &abandoned, place)).intersection(&last);
+    let removed = all.difference(&remaining_fields(&merged, &abandoned, context)).intersection(&last);
     let mut out = merged;
-    take(&mut out, &gone, place);
+    remove_members(&mut out, &removed, context);
     out
 }
 
 /// What there is in a value without the members of a set.
-fn present(value: &Value, without: &Set, place: FieldContext<'_>) -> Set {
+fn remaining_fields(value: &Value, without: &FieldSet, context: FieldContext<'_>) -> FieldSet {
     let mut rest = value.clone();
-    take(&mut rest, without, place);
-    with_fields(&owned(&rest, place), place)
+    remove_members(&mut rest, without, context);
+    with_parent_fields(&field_set(&rest, context), context)
 }
 
 /// The set with the fields on the way to its members, but not the entries of maps and items of
 /// lists: who owns `spec.replicas` has a hand on `spec`.
-fn with_fields(set: &Set, place: FieldContext<'_>) -> Set {
-    let mut out = Set::default();
+fn with_parent_fields(set: &FieldSet, context: FieldContext<'_>) -> FieldSet {
+    let mut out = FieldSet::default();
     for node in set.nodes() {
         let (named, child) = match &node.element {
-            Element::Field(name) => (place.names(name), place.child(name)),
-            Element::Key(_) => (false, place.item()),
-            _ => (false, place),
+            PathElement::Field(name) => (context.declares(name), context.child(name)),
+            PathElement::Key(_) => (false, context.item()),
+            _ => (false, context),
         };
-        let member = node.member || (named && !node.below.is_empty());
-        out.push(&node.element, Branch { member, below: with_fields(&node.below, child) });
+        let member = node.member || (named && !node.children.is_empty());
+        out.push(&node.element, Branch { member, children: with_parent_fields(&node.children, child) });
     }
     out
 }
 
 /// Takes the members of a set out of a value. What they leave empty stays: it may have an owner.
-fn take(value: &mut Value, set: &Set, place: FieldContext<'_>) {
-    match (place.form(value), &mut *value) {
-        (Form::Fields(place), Value::Object(map)) => {
+fn remove_members(value: &mut Value, set: &FieldSet, context: FieldContext<'_>) {
+    match (context.shape(value), &mut *value) {
+        (MergeShape::Fields(context), Value::Object(map)) => {
             let before = std::mem::take(map);
-            *map = before.into_iter().filter_map(|(name, value)| field(name, value, set, place)).collect();
+            *map = before
+                .into_iter()
+                .filter_map(|(name, value)| keep_field(name, value, set, context))
+                .collect();
         }
-        (form @ (Form::Set | Form::Items(..)), Value::Array(items)) => {
-            items.retain_mut(|item| keep_item(item, set, &form));
+        (shape @ (MergeShape::Set | MergeShape::Items(..)), Value::Array(items)) => {
+            items.retain_mut(|item| keep_item(item, set, &shape));
         }
         _ => {}
     }
 }
 
-fn field(name: String, mut value: Value, set: &Set, place: FieldContext<'_>) -> Option<(String, Value)> {
-    let Some(node) = set.find(&Element::Field(name.clone().into())) else { return Some((name, value)) };
+fn keep_field(
+    name: String,
+    mut value: Value,
+    set: &FieldSet,
+    context: FieldContext<'_>,
+) -> Option<(String, Value)> {
+    let Some(node) = set.find(&PathElement::Field(name.clone().into())) else { return Some((name, value)) };
     if node.member {
         return None;
     }
-    take(&mut value, &node.below, place.child(&name));
+    remove_members(&mut value, &node.children, context.child(&name));
     Some((name, value))
 }
 
-fn keep_item(item: &mut Value, set: &Set, form: &Form<'_>) -> bool {
-    let element = match form {
-        Form::Items(keys, schema, _) => item_element(item, keys, schema),
+fn keep_item(item: &mut Value, set: &FieldSet, shape: &MergeShape<'_>) -> bool {
+    let element = match shape {
+        MergeShape::Items(keys, schema, _) => item_element(item, keys, schema),
         _ => value_element(item),
     };
     let Some(node) = element.ok().and_then(|element| set.find(&element)) else { return true };
     if node.member {
         return false;
     }
-    if let Form::Items(_, _, place) = form {
-        take(item, &node.below, *place);
+    if let MergeShape::Items(_, _, context) = shape {
+        remove_members(item, &node.children, *context);
     }
     true
 }
@@ -96,7 +104,7 @@ mod tests {
 
     fn run(definition: &str, merged: Value, last: Value, others: Value) -> Value {
         let schema = schema::builtin(definition).unwrap();
-        let set = |fields: &Value| Set::decode(fields).unwrap();
+        let set = |fields: &Value| FieldSet::decode(fields).unwrap();
         prune(merged, &set(&last), &set(&others), FieldContext::root(schema))
     }
 
@@ -130,7 +138,7 @@ mod tests {
             (json!({"f:metadata": {}}), json!({})),
         ];
         for (others, want) in rows {
-            let set = |fields: &Value| Set::decode(fields).unwrap();
+            let set = |fields: &Value| FieldSet::decode(fields).unwrap();
             let got = prune(merged.clone(), &set(&last), &set(&others), FieldContext::root(&schema));
             assert_eq!(got, want, "{others}");
         }

@@ -4,22 +4,22 @@
 
 use std::sync::LazyLock;
 
-use super::set::Set;
+use super::set::FieldSet;
 
 /// The fields that writes through one part of a kind leave alone.
 #[derive(Clone, Copy, Debug)]
-pub enum Reset {
+pub enum ResetFields {
     /// These paths and all below them.
     Except(&'static [&'static [&'static str]]),
     /// Everything but these paths and all below them; `*` is any item.
     Only(&'static [&'static [&'static str]]),
 }
 
-const STATUS: Reset = Reset::Except(&[&["status"]]);
-const SPEC: Reset = Reset::Except(&[&["spec"]]);
-const NOTHING: Reset = Reset::Except(&[]);
+const STATUS: ResetFields = ResetFields::Except(&[&["status"]]);
+const SPEC: ResetFields = ResetFields::Except(&[&["spec"]]);
+const NOTHING: ResetFields = ResetFields::Except(&[]);
 /// What a resize of a pod is about.
-const RESIZE: Reset = Reset::Only(&[
+const RESIZE: ResetFields = ResetFields::Only(&[
     &["spec", "containers", "*", "resources"],
     &["spec", "containers", "*", "resizePolicy"],
     &["spec", "initContainers", "*", "resources"],
@@ -27,7 +27,7 @@ const RESIZE: Reset = Reset::Only(&[
 ]);
 
 /// Fields that nobody owns: the server gives them, or they say which object it is.
-static IDENTITY: LazyLock<Set> = LazyLock::new(|| {
+static NEVER_OWNED: LazyLock<FieldSet> = LazyLock::new(|| {
     let paths: &[&[&str]] = &[
         &["apiVersion"],
         &["kind"],
@@ -41,14 +41,14 @@ static IDENTITY: LazyLock<Set> = LazyLock::new(|| {
         &["metadata", "managedFields"],
         &["metadata", "resourceVersion"],
     ];
-    paths.iter().fold(Set::default(), |all, path| all.join(Set::of_fields(path)))
+    paths.iter().fold(FieldSet::default(), |all, path| all.into_union(FieldSet::from_path(path)))
 });
 
-impl Reset {
+impl ResetFields {
     /// What writes of `subresource` (empty: the object) of a kind leave alone. `has_status` says
     /// whether the status is a part of its own.
     #[must_use]
-    pub fn of(group: &str, plural: &str, subresource: &str, has_status: bool) -> Self {
+    pub fn for_resource(group: &str, plural: &str, subresource: &str, has_status: bool) -> Self {
         match (group, plural, subresource) {
             ("", "pods", "ephemeralcontainers") => Self::Only(&[&["spec", "ephemeralContainers"]]),
             ("", "pods", "resize") => RESIZE,
@@ -83,20 +83,20 @@ impl Reset {
     }
 
     /// The set without what writes leave alone.
-    pub(super) fn filter(self, mut set: Set) -> Set {
+    pub(super) fn filter(self, mut set: FieldSet) -> FieldSet {
         match self {
             Self::Except(paths) => {
-                paths.iter().for_each(|path| set.cut(path));
+                paths.iter().for_each(|path| set.remove_subtree(path));
                 set
             }
-            Self::Only(paths) => set.only(paths),
+            Self::Only(paths) => set.restricted_to(paths),
         }
     }
 }
 
 /// The set without what nobody owns.
-pub(super) fn strip(mut set: Set) -> Set {
-    set.subtract(&IDENTITY);
+pub(super) fn strip_unowned(mut set: FieldSet) -> FieldSet {
+    set.subtract(&NEVER_OWNED);
     set
 }
 
@@ -110,8 +110,8 @@ mod tests {
         let fields = json!({"f:metadata": {".": {}, "f:name": {}, "f:labels": {".": {}, "f:a": {}}},
             "f:spec": {"f:x": {}}, "f:status": {"f:y": {}}});
         let filtered = |subresource: &str, plural: &str| {
-            let reset = Reset::of("apps", plural, subresource, true);
-            strip(reset.filter(Set::decode(&fields).unwrap())).encode()
+            let reset = ResetFields::for_resource("apps", plural, subresource, true);
+            strip_unowned(reset.filter(FieldSet::decode(&fields).unwrap())).encode()
         };
         let labels = json!({"f:labels": {".": {}, "f:a": {}}});
         assert_eq!(filtered("", "deployments"), json!({"f:metadata": labels, "f:spec": {"f:x": {}}}));

@@ -7,25 +7,25 @@
 use coracle_api::Status;
 use serde_json::Value;
 
-use super::conflict::{Conflict, refusal};
-use super::entries::{Managers, Operation, Owner};
-use super::set::Set;
+use super::conflict::{Conflict, conflict_status};
+use super::entries::{Entry, Managers, Operation};
+use super::set::FieldSet;
 use super::update::Writer;
 
 /// The path in a Scale, as conflicts name it.
-const IN_SCALE: &[&str] = &["spec", "replicas"];
+const SCALE_REPLICAS: &[&str] = &["spec", "replicas"];
 /// The version that conflicts name.
 const SCALE_VERSION: &str = "autoscaling/v1";
 
 /// Writes down in `new` who owns the replicas at `path` after a plain write of the Scale made
 /// `old` into `new`.
 pub fn update_scale(old: &Value, new: &mut Value, path: &[String], writer: &Writer<'_>) {
-    let mut managers = Managers::of(old);
+    let mut managers = Managers::from_object(old);
     if !managers.is_empty() && at(old, path) != at(new, path) {
-        take(&mut managers, path);
-        give(&mut managers, path, writer, Operation::Update);
+        release(&mut managers, path);
+        assign(&mut managers, path, writer, Operation::Update);
     }
-    managers.put(new);
+    managers.write_to(new);
 }
 
 /// Writes down in `new` who owns the replicas at `path` after the Scale was applied. `stated` is
@@ -37,11 +37,11 @@ pub fn apply_scale(
     old: &Value,
     new: &mut Value,
     path: &[String],
-    stated: bool,
+    sets_replicas: bool,
     writer: &Writer<'_>,
     force: bool,
 ) -> Result<(), Status> {
-    let mut managers = Managers::of(old);
+    let mut managers = Managers::from_object(old);
     let id = writer.id(Operation::Apply);
     if let Some(own) = managers.0.get_mut(&id) {
         own.fields.remove(path);
@@ -51,21 +51,21 @@ pub fn apply_scale(
         let conflicts: Vec<Conflict> = managers
             .0
             .iter()
-            .filter(|(_, owner)| owner.fields.has_fields(path))
+            .filter(|(_, owner)| owner.fields.contains_path(path))
             .map(|(id, _)| Conflict {
                 manager: id.display_name(SCALE_VERSION),
-                fields: Set::of_fields(IN_SCALE),
+                fields: FieldSet::from_path(SCALE_REPLICAS),
             })
             .collect();
         if !force && !conflicts.is_empty() {
-            return Err(refusal(&conflicts));
+            return Err(conflict_status(&conflicts));
         }
-        take(&mut managers, path);
+        release(&mut managers, path);
     }
-    if stated {
-        give(&mut managers, path, writer, Operation::Apply);
+    if sets_replicas {
+        assign(&mut managers, path, writer, Operation::Apply);
     }
-    managers.put(new);
+    managers.write_to(new);
     Ok(())
 }
 
@@ -73,17 +73,17 @@ fn at<'a>(object: &'a Value, path: &[String]) -> Option<&'a Value> {
     path.iter().try_fold(object, |at, step| at.get(step))
 }
 
-fn take(managers: &mut Managers, path: &[String]) {
+fn release(managers: &mut Managers, path: &[String]) {
     managers.0.values_mut().for_each(|owner| owner.fields.remove(path));
     managers.drop_empty();
 }
 
-fn give(managers: &mut Managers, path: &[String], writer: &Writer<'_>, operation: Operation) {
-    let owner = Owner {
+fn assign(managers: &mut Managers, path: &[String], writer: &Writer<'_>, operation: Operation) {
+    let owner = Entry {
         api_version: writer.api_version.to_owned(),
         time: None,
-        fields: Set::of_fields(path),
-        unread: None,
+        fields: FieldSet::from_path(path),
+        unparsed: None,
     };
     managers.0.insert(writer.id(operation), owner);
 }

@@ -10,28 +10,28 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value;
 
-use super::element::Element;
+use super::element::PathElement;
 
 /// Bytes that there is room for from the start in the text of a set; few are longer.
 const TEXT_BYTES: usize = 512;
 
 /// A set of paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Set(Vec<PathNode>);
+pub(super) struct FieldSet(Vec<PathNode>);
 
 /// An element of a path, whether the path that ends here is a member, and what is below.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PathNode {
-    pub(super) element: Element,
+    pub(super) element: PathElement,
     pub(super) member: bool,
-    pub(super) below: Set,
+    pub(super) children: FieldSet,
 }
 
 /// What a set has at one path: nothing, the path itself, paths below it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Branch {
     pub(super) member: bool,
-    pub(super) below: Set,
+    pub(super) children: FieldSet,
 }
 
 impl PathNode {
@@ -44,15 +44,15 @@ impl PathNode {
 impl Branch {
     /// The path itself and nothing below.
     pub(super) fn leaf() -> Self {
-        Self { member: true, below: Set::default() }
+        Self { member: true, children: FieldSet::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        !self.member && self.below.is_empty()
+        !self.member && self.children.is_empty()
     }
 }
 
-impl Set {
+impl FieldSet {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -62,21 +62,26 @@ impl Set {
     }
 
     /// Appends a branch whose element sorts behind all others; an empty one is left out.
-    pub(super) fn push(&mut self, element: impl Into<Element>, branch: Branch) {
+    pub(super) fn push(&mut self, element: impl Into<PathElement>, branch: Branch) {
         if !branch.is_empty() {
-            self.0.push(PathNode { element: element.into(), member: branch.member, below: branch.below });
+            self.0.push(PathNode {
+                element: element.into(),
+                member: branch.member,
+                children: branch.children,
+            });
         }
     }
 
     /// The set of nodes that come in any order; those of one element are put together. Costs no
     /// more than sorting them, since lists may be as long as a request.
-    fn gather(mut nodes: Vec<PathNode>) -> Self {
+    fn from_unsorted(mut nodes: Vec<PathNode>) -> Self {
         nodes.sort_by(PathNode::order);
         nodes.dedup_by(|next, last| {
             let is_same = next.element == last.element;
             if is_same {
                 last.member |= next.member;
-                last.below = std::mem::take(&mut last.below).join(std::mem::take(&mut next.below));
+                last.children =
+                    std::mem::take(&mut last.children).into_union(std::mem::take(&mut next.children));
             }
             is_same
         });
@@ -84,17 +89,17 @@ impl Set {
     }
 
     /// The set of one path of fields.
-    pub(super) fn of_fields<S: AsRef<str>>(path: &[S]) -> Self {
+    pub(super) fn from_path<S: AsRef<str>>(path: &[S]) -> Self {
         let mut set = Self::default();
         if let Some((first, rest)) = path.split_first() {
-            let branch = Branch { member: rest.is_empty(), below: Self::of_fields(rest) };
-            set.push(Element::Field(first.as_ref().to_owned().into()), branch);
+            let branch = Branch { member: rest.is_empty(), children: Self::from_path(rest) };
+            set.push(PathElement::Field(first.as_ref().to_owned().into()), branch);
         }
         set
     }
 
     /// The node at an element.
-    pub(super) fn find(&self, element: &Element) -> Option<&PathNode> {
+    pub(super) fn find(&self, element: &PathElement) -> Option<&PathNode> {
         self.0.binary_search_by(|node| node.element.cmp(element)).ok().map(|at| &self.0[at])
     }
 
@@ -104,29 +109,29 @@ impl Set {
     }
 
     /// Whether a path of fields is a member.
-    pub(super) fn has_fields<S: AsRef<str>>(&self, path: &[S]) -> bool {
+    pub(super) fn contains_path<S: AsRef<str>>(&self, path: &[S]) -> bool {
         let Some((first, rest)) = path.split_first() else { return false };
         match self.field(first.as_ref()).map(|at| &self.0[at]) {
             Ok(node) if rest.is_empty() => node.member,
-            Ok(node) => node.below.has_fields(rest),
+            Ok(node) => node.children.contains_path(rest),
             Err(_) => false,
         }
     }
 
     /// Members of one or the other.
-    pub(super) fn join(self, other: Self) -> Self {
+    pub(super) fn into_union(self, other: Self) -> Self {
         match (self.is_empty(), other.is_empty()) {
             (true, _) => return other,
             (_, true) => return self,
             _ => {}
         }
         let mut out = Vec::with_capacity(self.0.len().max(other.0.len()));
-        for pair in pairs(self.0, other.0, PathNode::order) {
+        for pair in merge_join(self.0, other.0, PathNode::order) {
             match pair {
                 (Some(a), Some(b)) => out.push(PathNode {
                     element: a.element,
                     member: a.member || b.member,
-                    below: a.below.join(b.below),
+                    children: a.children.into_union(b.children),
                 }),
                 (one, None) | (None, one) => out.extend(one),
             }
@@ -136,7 +141,7 @@ impl Set {
 
     /// As [`Set::join`], and leaves both.
     pub(super) fn union(&self, other: &Self) -> Self {
-        self.clone().join(other.clone())
+        self.clone().into_union(other.clone())
     }
 
     /// Members of this that are not members of the other.
@@ -153,15 +158,15 @@ impl Set {
             while others.next_if(|other| other.element < node.element).is_some() {}
             if let Some(other) = others.next_if(|other| other.element == node.element) {
                 node.member &= !other.member;
-                node.below.subtract(&other.below);
+                node.children.subtract(&other.children);
             }
-            node.member || !node.below.is_empty()
+            node.member || !node.children.is_empty()
         });
     }
 
     /// Whether it may have members in common with the set that has this JSON: there are none where that does not
     /// name any element with which a path begins here.
-    pub(super) fn may_share(&self, json: &str) -> bool {
+    pub(super) fn may_intersect(&self, json: &str) -> bool {
         self.0.iter().any(|node| {
             let mut key = String::new();
             node.element.write(&mut key);
@@ -172,9 +177,10 @@ impl Set {
     /// Members of both.
     pub(super) fn intersection(&self, other: &Self) -> Self {
         let mut out = Self::default();
-        for pair in pairs(&self.0, &other.0, |a, b| a.order(b)) {
+        for pair in merge_join(&self.0, &other.0, |a, b| a.order(b)) {
             if let (Some(a), Some(b)) = pair {
-                let branch = Branch { member: a.member && b.member, below: a.below.intersection(&b.below) };
+                let branch =
+                    Branch { member: a.member && b.member, children: a.children.intersection(&b.children) };
                 out.push(&a.element, branch);
             }
         }
@@ -182,13 +188,13 @@ impl Set {
     }
 
     /// Takes a path of fields and everything below it out.
-    pub(super) fn cut<S: AsRef<str>>(&mut self, path: &[S]) {
+    pub(super) fn remove_subtree<S: AsRef<str>>(&mut self, path: &[S]) {
         let Some((first, rest)) = path.split_first() else { return };
         let Ok(at) = self.field(first.as_ref()) else { return };
         if !rest.is_empty() {
-            self.0[at].below.cut(rest);
+            self.0[at].children.remove_subtree(rest);
         }
-        if rest.is_empty() || (!self.0[at].member && self.0[at].below.is_empty()) {
+        if rest.is_empty() || (!self.0[at].member && self.0[at].children.is_empty()) {
             self.0.remove(at);
         }
     }
@@ -200,15 +206,15 @@ impl Set {
         if rest.is_empty() {
             self.0[at].member = false;
         } else {
-            self.0[at].below.remove(rest);
+            self.0[at].children.remove(rest);
         }
-        if !self.0[at].member && self.0[at].below.is_empty() {
+        if !self.0[at].member && self.0[at].children.is_empty() {
             self.0.remove(at);
         }
     }
 
     /// What lies at or below one of the paths of fields; `*` in a path is any element.
-    pub(super) fn only(&self, paths: &[&[&str]]) -> Self {
+    pub(super) fn restricted_to(&self, paths: &[&[&str]]) -> Self {
         let mut out = Self::default();
         for node in &self.0 {
             let rest: Vec<&[&str]> = paths
@@ -216,7 +222,7 @@ impl Set {
                 .filter_map(|path| path.split_first())
                 .filter(|(first, _)| match &node.element {
                     _ if **first == "*" => true,
-                    Element::Field(name) => name == **first,
+                    PathElement::Field(name) => name == **first,
                     _ => false,
                 })
                 .map(|(_, rest)| rest)
@@ -224,7 +230,10 @@ impl Set {
             if rest.iter().any(|rest| rest.is_empty()) {
                 out.0.push(node.clone());
             } else if !rest.is_empty() {
-                out.push(&node.element, Branch { member: false, below: node.below.only(&rest) });
+                out.push(
+                    &node.element,
+                    Branch { member: false, children: node.children.restricted_to(&rest) },
+                );
             }
         }
         out
@@ -239,13 +248,13 @@ impl Set {
 
     fn collect_paths(&self, prefix: &str, out: &mut Vec<String>) {
         out.extend(self.0.iter().filter(|n| n.member).map(|n| format!("{prefix}{}", n.element)));
-        for node in self.0.iter().filter(|n| !n.below.is_empty()) {
-            node.below.collect_paths(&format!("{prefix}{}", node.element), out);
+        for node in self.0.iter().filter(|n| !n.children.is_empty()) {
+            node.children.collect_paths(&format!("{prefix}{}", node.element), out);
         }
     }
 
     /// The JSON of the form that is stored.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn to_json(&self) -> String {
         let mut out = String::with_capacity(TEXT_BYTES);
         self.write(false, &mut out);
         out
@@ -253,15 +262,15 @@ impl Set {
 
     /// Appends the JSON of what is below a path, which itself may be a member.
     fn write(&self, member: bool, out: &mut String) {
-        let is_named = member && !self.is_empty();
-        out.push_str(if is_named { r#"{".":{}"# } else { "{" });
+        let has_dot = member && !self.is_empty();
+        out.push_str(if has_dot { r#"{".":{}"# } else { "{" });
         for (at, node) in self.0.iter().enumerate() {
-            if is_named || at > 0 {
+            if has_dot || at > 0 {
                 out.push(',');
             }
             node.element.write(out);
             out.push(':');
-            node.below.write(node.member, out);
+            node.children.write(node.member, out);
         }
         out.push('}');
     }
@@ -272,7 +281,7 @@ impl Set {
             Value::String(text) => serde_json::from_str(text),
             fields => Branch::deserialize(fields),
         };
-        branch.ok().map(|branch| branch.below)
+        branch.ok().map(|branch| branch.children)
     }
 }
 
@@ -288,20 +297,27 @@ impl<'de> Deserialize<'de> for Branch {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Branch, A::Error> {
-                let (mut below, mut is_named) = (Vec::new(), false);
+                let (mut children, mut has_dot) = (Vec::new(), false);
                 while let Some(Step(element)) = map.next_key()? {
                     match element {
                         Some(element) => {
                             let branch: Branch = map.next_value()?;
-                            below.push(PathNode { element, member: branch.member, below: branch.below });
+                            children.push(PathNode {
+                                element,
+                                member: branch.member,
+                                children: branch.children,
+                            });
                         }
                         None => {
                             map.next_value::<IgnoredAny>()?;
-                            is_named = true;
+                            has_dot = true;
                         }
                     }
                 }
-                Ok(Branch { member: is_named || below.is_empty(), below: Set::gather(below) })
+                Ok(Branch {
+                    member: has_dot || children.is_empty(),
+                    children: FieldSet::from_unsorted(children),
+                })
             }
         }
 
@@ -310,7 +326,7 @@ impl<'de> Deserialize<'de> for Branch {
 }
 
 /// A key of the form that is stored; none for `.`, the path itself.
-struct Step(Option<Element>);
+struct Step(Option<PathElement>);
 
 impl<'de> Deserialize<'de> for Step {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -327,7 +343,7 @@ impl<'de> Deserialize<'de> for Step {
                 if text == "." {
                     return Ok(Step(None));
                 }
-                let element = Element::parse(text);
+                let element = PathElement::parse(text);
                 element.map(|element| Step(Some(element))).ok_or_else(|| E::custom("no step of a path"))
             }
         }
@@ -337,7 +353,7 @@ impl<'de> Deserialize<'de> for Step {
 }
 
 /// Walks two sorted lists at once: what is in both comes together.
-pub(super) fn pairs<T>(
+pub(super) fn merge_join<T>(
     a: impl IntoIterator<Item = T>,
     b: impl IntoIterator<Item = T>,
     order: impl Fn(&T, &T) -> Ordering,
@@ -359,10 +375,10 @@ pub(super) fn pairs<T>(
 }
 
 #[cfg(test)]
-impl Set {
+impl FieldSet {
     /// The form that is stored.
     pub(super) fn encode(&self) -> Value {
-        serde_json::from_str(&self.text()).unwrap()
+        serde_json::from_str(&self.to_json()).unwrap()
     }
 }
 
@@ -371,8 +387,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn set(fields: Value) -> Set {
-        Set::decode(&fields).unwrap()
+    fn set(fields: Value) -> FieldSet {
+        FieldSet::decode(&fields).unwrap()
     }
 
     #[test]
@@ -381,15 +397,15 @@ mod tests {
             "f:tags": {"v:\"x\"": {}}}});
         assert_eq!(set(fields.clone()).encode(), fields);
         assert!(set(json!({})).is_empty());
-        assert_eq!(Set::decode(&json!({"data": {}})), None);
-        assert_eq!(Set::decode(&json!([])), None);
+        assert_eq!(FieldSet::decode(&json!({"data": {}})), None);
+        assert_eq!(FieldSet::decode(&json!([])), None);
     }
 
     #[test]
     fn nodes_are_sorted_and_those_of_one_element_put_together() {
         let text = r#"{"f:b":{},"v:1":{},"f:a":{"f:x":{}},"f:b":{"f:z":{},"f:y":{}}}"#;
         let want = r#"{"f:a":{"f:x":{}},"f:b":{".":{},"f:y":{},"f:z":{}},"v:1":{}}"#;
-        assert_eq!(set(text.into()).text(), want);
+        assert_eq!(set(text.into()).to_json(), want);
     }
 
     #[test]
@@ -414,15 +430,15 @@ mod tests {
     #[test]
     fn parts_are_cut_out_and_kept() {
         let mut a = set(json!({"f:metadata": {"f:labels": {".": {}, "f:a": {}}}, "f:status": {"f:x": {}}}));
-        a.cut(&["status"]);
-        a.cut(&["metadata", "annotations"]);
+        a.remove_subtree(&["status"]);
+        a.remove_subtree(&["metadata", "annotations"]);
         assert_eq!(a.encode(), json!({"f:metadata": {"f:labels": {".": {}, "f:a": {}}}}));
         a.remove(&["metadata", "labels"]);
         assert_eq!(a.encode(), json!({"f:metadata": {"f:labels": {"f:a": {}}}}));
         let b = set(
             json!({"f:spec": {"f:c": {"k:{\"n\":1}": {".": {}, "f:resources": {"f:x": {}}}}, "f:d": {}}}),
         );
-        let only = b.only(&[&["spec", "c", "*", "resources"]]);
+        let only = b.restricted_to(&[&["spec", "c", "*", "resources"]]);
         assert_eq!(only.encode(), json!({"f:spec": {"f:c": {"k:{\"n\":1}": {"f:resources": {"f:x": {}}}}}}));
     }
 }

@@ -12,7 +12,7 @@ fn schema() -> &'static Schema {
 }
 
 fn writer(manager: &str, second: i64) -> Writer<'_> {
-    let reset = Reset::of("", "configmaps", "", false);
+    let reset = ResetFields::for_resource("", "configmaps", "", false);
     Writer {
         manager,
         api_version: "v1",
@@ -225,7 +225,7 @@ fn statements_must_be_of_the_kind_and_name_no_managers() {
 fn replicas_belong_to_who_scales() {
     let path = ["spec".to_owned(), "replicas".to_owned()];
     let writer = |manager, subresource| {
-        let reset = Reset::of("apps", "deployments", subresource, true);
+        let reset = ResetFields::for_resource("apps", "deployments", subresource, true);
         Writer {
             manager,
             api_version: "apps/v1",
@@ -268,11 +268,11 @@ fn a_change_of_times_alone_is_none() {
     let old = create("a", json!({"x": "1"}));
     let mut new = old.clone();
     new["metadata"]["managedFields"][0]["time"] = json!("2030-01-01T00:00:00Z");
-    assert!(same_but_times(&new, &old));
+    assert!(equal_ignoring_times(&new, &old));
     new["data"]["x"] = json!("2");
-    assert!(!same_but_times(&new, &old));
+    assert!(!equal_ignoring_times(&new, &old));
     let other = create("b", json!({"x": "1"}));
-    assert!(!same_but_times(&other, &old));
+    assert!(!equal_ignoring_times(&other, &old));
 }
 
 #[test]

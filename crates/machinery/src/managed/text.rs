@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 ///
 /// # Errors
 /// What is no JSON object.
-pub fn read(json: &[u8]) -> Result<Value, serde_json::Error> {
+pub fn parse_stored(json: &[u8]) -> Result<Value, serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let object = ObjectSection::Object.deserialize(&mut deserializer)?;
     deserializer.end()?;
@@ -44,7 +44,7 @@ enum ObjectSection {
 
 impl ObjectSection {
     /// What is on the way below a key.
-    fn below(self, key: &str) -> Option<Self> {
+    fn child(self, key: &str) -> Option<Self> {
         match (self, key) {
             (Self::Object, "metadata") => Some(Self::Metadata),
             (Self::Metadata, "managedFields") => Some(Self::Managers),
@@ -74,7 +74,7 @@ impl<'de> Visitor<'de> for ObjectSection {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
         let mut object = Map::new();
         while let Some(key) = map.next_key::<String>()? {
-            let value = match self.below(&key) {
+            let value = match self.child(&key) {
                 Some(part) => map.next_value_seed(part)?,
                 None if key == "fieldsV1" && matches!(self, Self::Manager) => {
                     map.next_value::<&RawValue>()?.get().into()
@@ -107,7 +107,7 @@ mod tests {
     fn fields_are_text_inside_and_json_outside() {
         let object = json!({"kind": "ConfigMap", "fieldsV1": {"a": 1}, "metadata": {"name": "a", "managedFields": [
             {"manager": "m\"", "fieldsV1": {"f:data": {"f:\"": {}}}}, {"manager": "n"}]}});
-        let folded = read(object.to_string().as_bytes()).unwrap();
+        let folded = parse_stored(object.to_string().as_bytes()).unwrap();
         assert_eq!(folded["metadata"]["managedFields"][0]["fieldsV1"], r#"{"f:data":{"f:\"":{}}}"#);
         assert_eq!(folded["fieldsV1"], object["fieldsV1"]);
         let mut shown = folded;
@@ -118,8 +118,8 @@ mod tests {
     #[test]
     fn what_is_no_object_is_an_error() {
         for text in ["", "[]", "{", "{} 1", r#"{"metadata": 1}"#, r#"{"metadata": {"managedFields": {}}}"#] {
-            read(text.as_bytes()).unwrap_err();
+            parse_stored(text.as_bytes()).unwrap_err();
         }
-        assert_eq!(read(b"{}").unwrap(), json!({}));
+        assert_eq!(parse_stored(b"{}").unwrap(), json!({}));
     }
 }

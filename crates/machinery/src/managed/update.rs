@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::changes::Changes;
-use super::entries::{Id, Managers, Operation, Owner};
-use super::reset::Reset;
+use super::entries::{Entry, ManagerId, Managers, Operation};
+use super::reset::ResetFields;
 use crate::convert;
 
 /// Who writes, and through what.
@@ -20,14 +20,14 @@ pub struct Writer<'a> {
     /// The part that is written; empty for the object itself.
     pub subresource: &'a str,
     /// What the write leaves alone whatever it says.
-    pub reset: Reset,
+    pub reset: ResetFields,
     /// The time of the write.
     pub now: Timestamp,
 }
 
 impl Writer<'_> {
-    pub(super) fn id(&self, operation: Operation) -> Id {
-        Id::new(self.manager, operation, self.api_version, self.subresource)
+    pub(super) fn id(&self, operation: Operation) -> ManagerId {
+        ManagerId::new(self.manager, operation, self.api_version, self.subresource)
     }
 
     pub(super) fn time(&self) -> Option<String> {
@@ -40,7 +40,7 @@ impl Writer<'_> {
 /// not valid; one empty entry makes the object one whose managers are not tracked.
 pub fn update(old: Option<&Value>, new: &mut Value, schema: &Schema, writer: &Writer<'_>) {
     let sent = new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
-    let stored = || old.map(Managers::unread).unwrap_or_default();
+    let stored = || old.map(Managers::from_object_lazy).unwrap_or_default();
     let mut managers = match sent {
         _ if !writer.subresource.is_empty() => stored(),
         Some(sent) if is_reset(&sent) => Managers::default(),
@@ -61,32 +61,32 @@ pub fn update(old: Option<&Value>, new: &mut Value, schema: &Schema, writer: &Wr
     if old != &*new {
         track(&mut managers, old, new, schema, writer);
     }
-    managers.cap();
-    managers.put(new);
+    managers.cap_updaters();
+    managers.write_to(new);
 }
 
 /// Gives the writer what it changed.
 pub(super) fn track(managers: &mut Managers, old: &Value, new: &Value, schema: &Schema, writer: &Writer<'_>) {
-    let changes = Changes::find(old, new, schema, writer, managers);
+    let changes = Changes::compute(old, new, schema, writer, managers);
     release_changed_fields(managers, &changes);
     let taken = changes.into_writer_version();
     if !taken.is_empty() {
         let time = writer.time();
-        let owner = managers.0.entry(writer.id(Operation::Update)).or_insert_with(|| Owner {
+        let owner = managers.0.entry(writer.id(Operation::Update)).or_insert_with(|| Entry {
             api_version: writer.api_version.to_owned(),
             time: None,
-            fields: super::set::Set::default(),
-            unread: None,
+            fields: super::set::FieldSet::default(),
+            unparsed: None,
         });
-        owner.read();
-        owner.fields = std::mem::take(&mut owner.fields).join(taken);
+        owner.parse_fields();
+        owner.fields = std::mem::take(&mut owner.fields).into_union(taken);
         owner.time = time;
     }
 }
 
 /// Removes the changed fields from every manager's set.
 pub(super) fn release_changed_fields(managers: &mut Managers, changes: &Changes) {
-    managers.0.values_mut().for_each(|owner| changes.take_from(owner));
+    managers.0.values_mut().for_each(|owner| changes.subtract_from(owner));
     managers.drop_empty();
 }
 
@@ -102,15 +102,15 @@ fn is_reset(entries: &Value) -> bool {
 
 /// Whether two objects differ in nothing but the times of their managers.
 #[must_use]
-pub fn same_but_times(new: &Value, old: &Value) -> bool {
+pub fn equal_ignoring_times(new: &Value, old: &Value) -> bool {
     let (Some(a), Some(b)) = (new.as_object(), old.as_object()) else { return new == old };
     let (Some(a_meta), Some(b_meta)) = (metadata(a), metadata(b)) else { return new == old };
     let (a_entries, b_entries) = (entries(a_meta), entries(b_meta));
-    same_but(a, b, "metadata")
-        && same_but(a_meta, b_meta, "managedFields")
+    equal_except(a, b, "metadata")
+        && equal_except(a_meta, b_meta, "managedFields")
         && a_entries.len() == b_entries.len()
         && a_entries.iter().zip(b_entries).all(|(a, b)| match (a.as_object(), b.as_object()) {
-            (Some(a), Some(b)) => same_but(a, b, "time"),
+            (Some(a), Some(b)) => equal_except(a, b, "time"),
             _ => a == b,
         })
 }
@@ -125,7 +125,7 @@ fn entries(metadata: &Map<String, Value>) -> &[Value] {
 
 /// Whether two objects have the same members, one aside. The last ones are compared first: an object's status is
 /// among them, which changes most often.
-fn same_but(a: &Map<String, Value>, b: &Map<String, Value>, aside: &str) -> bool {
-    let count = |map: &Map<String, Value>| map.len() - usize::from(map.contains_key(aside));
-    count(a) == count(b) && a.iter().rev().all(|(name, value)| name == aside || b.get(name) == Some(value))
+fn equal_except(a: &Map<String, Value>, b: &Map<String, Value>, ignored: &str) -> bool {
+    let count = |map: &Map<String, Value>| map.len() - usize::from(map.contains_key(ignored));
+    count(a) == count(b) && a.iter().rev().all(|(name, value)| name == ignored || b.get(name) == Some(value))
 }

@@ -13,15 +13,15 @@ const OPERATIONS_MAX: usize = 10_000;
 /// Bytes that `copy` operations may add in all, so that copies of copies stay small.
 const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Items of lists that operations may push aside in all; each costs little, but a list may have a million.
-const PUSHED_MAX: usize = 100_000_000;
+const SHIFTED_MAX: usize = 100_000_000;
 /// How often the levels of the whole object may be counted; only patches of deep ones need it at all.
-const COUNTS_MAX: usize = 100;
+const DEPTH_CHECKS_MAX: usize = 100;
 /// Objects and lists that may lie in each other: what is deeper cannot be read again.
-const LEVELS_MAX: usize = 127;
+const DEPTH_MAX: usize = 127;
 /// What an operation may say, each of it a text but the last.
 const MEMBERS: [&str; 4] = ["op", "path", "from", "value"];
 
-static NOTHING: Value = Value::Null;
+static NULL: Value = Value::Null;
 
 /// Looks at a JSON Patch as strict readers do. Answers which members its operations have twice, and
 /// which no operation has.
@@ -29,12 +29,12 @@ static NOTHING: Value = Value::Null;
 /// # Errors
 /// 400 for what is no list of operations.
 pub fn check_json(body: &[u8]) -> Result<Vec<String>, Status> {
-    let (patch, mut is_strange) = json_document(body).map_err(undecodable)?;
+    let (patch, mut has_strict_errors) = json_document(body).map_err(undecodable)?;
     let operations = operations(&patch, "[]handlers.jsonPatchOp", "handlers.jsonPatchOp");
     for operation in operations.map_err(undecodable)? {
         for (name, value) in operation.as_object().into_iter().flatten() {
             if !MEMBERS.contains(&name.as_str()) {
-                is_strange = true;
+                has_strict_errors = true;
             } else if name != "value" && !value.is_string() && !value.is_null() {
                 return Err(undecodable(format!(
                     "json: cannot unmarshal {} into Go struct field jsonPatchOp.{name} of type string",
@@ -43,8 +43,8 @@ pub fn check_json(body: &[u8]) -> Result<Vec<String>, Status> {
             }
         }
     }
-    let strange = if is_strange { field_errors(body, Shape::PatchOperations) } else { Vec::new() };
-    Ok(strange.into_iter().map(|text| format!("json patch {text}")).collect())
+    let errors = if has_strict_errors { field_errors(body, Shape::PatchOperations) } else { Vec::new() };
+    Ok(errors.into_iter().map(|text| format!("json patch {text}")).collect())
 }
 
 /// Applies a JSON Patch, without a look at what [`check_json`] finds.
@@ -52,14 +52,14 @@ pub fn check_json(body: &[u8]) -> Result<Vec<String>, Status> {
 /// # Errors
 /// 400 for what is no patch, 413 for one of too many operations, 422 for one that cannot be done.
 pub fn json(object: &Value, body: &[u8]) -> Result<Value, Status> {
-    json_if(object, body)?.ok_or_else(unprocessable)
+    json_if_tests_pass(object, body)?.ok_or_else(unprocessable)
 }
 
 /// As [`json`], but answers nothing where a `test` of the patch fails.
 ///
 /// # Errors
 /// As of [`json`], for any other operation.
-pub fn json_if(object: &Value, body: &[u8]) -> Result<Option<Value>, Status> {
+pub fn json_if_tests_pass(object: &Value, body: &[u8]) -> Result<Option<Value>, Status> {
     let (patch, _) = json_document(body).map_err(Status::bad_request)?;
     let operations = operations(&patch, "jsonpatch.Patch", "jsonpatch.Operation");
     let operations = operations.map_err(Status::bad_request)?;
@@ -70,17 +70,17 @@ pub fn json_if(object: &Value, body: &[u8]) -> Result<Option<Value>, Status> {
         )));
     }
     let mut out = object.clone();
-    let (mut spent, mut counts, mut deep) = (Spent::default(), 0, levels(object));
+    let (mut cost, mut depth_checks, mut depth) = (Cost::default(), 0, depth_of(object));
     for operation in operations {
-        if apply(&mut out, operation, &mut spent).is_none() {
+        if apply(&mut out, operation, &mut cost).is_none() {
             return if text(operation, "op") == Some("test") { Ok(None) } else { Err(unprocessable()) };
         }
-        deep = deep.max(reach(operation, deep));
-        if deep > LEVELS_MAX {
-            counts += 1;
-            deep = levels(&out);
+        depth = depth.max(depth_after(operation, depth));
+        if depth > DEPTH_MAX {
+            depth_checks += 1;
+            depth = depth_of(&out);
         }
-        if deep > LEVELS_MAX || counts > COUNTS_MAX {
+        if depth > DEPTH_MAX || depth_checks > DEPTH_CHECKS_MAX {
             return Err(unprocessable());
         }
     }
@@ -89,37 +89,37 @@ pub fn json_if(object: &Value, body: &[u8]) -> Result<Option<Value>, Status> {
 
 /// What operations have cost so far.
 #[derive(Default)]
-struct Spent {
+struct Cost {
     /// Bytes.
     copied: usize,
     /// Items of lists.
-    pushed: usize,
+    shifted: usize,
 }
 
-impl Spent {
+impl Cost {
     /// Notes that so many items of a list are pushed aside; `None` when these are too many.
-    fn push(&mut self, items: usize) -> Option<()> {
-        self.pushed += items;
-        (self.pushed <= PUSHED_MAX).then_some(())
+    fn shift(&mut self, items: usize) -> Option<()> {
+        self.shifted += items;
+        (self.shifted <= SHIFTED_MAX).then_some(())
     }
 }
 
 /// The most levels that there can be where an operation has put something into an object of so many.
-fn reach(operation: &Value, deep: usize) -> usize {
+fn depth_after(operation: &Value, depth: usize) -> usize {
     let steps = |member: &str| text(operation, member).map_or(0, |path| path.split('/').skip(1).count());
-    let brought = match text(operation, "op") {
-        Some("add" | "replace") => operation.get("value").map_or(0, levels),
-        Some("copy" | "move") => deep.saturating_sub(steps("from")),
+    let inserted = match text(operation, "op") {
+        Some("add" | "replace") => operation.get("value").map_or(0, depth_of),
+        Some("copy" | "move") => depth.saturating_sub(steps("from")),
         _ => return 0,
     };
-    steps("path") + brought
+    steps("path") + inserted
 }
 
 /// How many objects and lists lie in each other, the value among them.
-fn levels(value: &Value) -> usize {
+fn depth_of(value: &Value) -> usize {
     match value {
-        Value::Object(map) => 1 + map.values().map(levels).max().unwrap_or_default(),
-        Value::Array(items) => 1 + items.iter().map(levels).max().unwrap_or_default(),
+        Value::Object(map) => 1 + map.values().map(depth_of).max().unwrap_or_default(),
+        Value::Array(items) => 1 + items.iter().map(depth_of).max().unwrap_or_default(),
         _ => 0,
     }
 }
@@ -141,24 +141,24 @@ fn operations<'a>(patch: &'a Value, list: &str, item: &str) -> Result<&'a [Value
 }
 
 /// Does one operation; `None` when it cannot be done.
-fn apply(object: &mut Value, operation: &Value, spent: &mut Spent) -> Option<()> {
+fn apply(object: &mut Value, operation: &Value, cost: &mut Cost) -> Option<()> {
     let path = text(operation, "path");
-    let value = operation.get("value").unwrap_or(&NOTHING);
+    let value = operation.get("value").unwrap_or(&NULL);
     match text(operation, "op")? {
-        "add" => add(object, path?, value.clone(), spent),
-        "remove" => remove(object, path?, spent).map(drop),
+        "add" => add(object, path?, value.clone(), cost),
+        "remove" => remove(object, path?, cost).map(drop),
         "replace" => replace(object, path?, value.clone()),
         "move" => {
-            let moved = remove(object, text(operation, "from")?, spent)?;
-            add(object, path?, moved, spent)
+            let moved = remove(object, text(operation, "from")?, cost)?;
+            add(object, path?, moved, cost)
         }
         "copy" => {
             let found = find(object, text(operation, "from")?)?.clone();
-            spent.copied += bytes(&found);
-            if spent.copied > COPIED_BYTES_MAX {
+            cost.copied += json_size(&found);
+            if cost.copied > COPIED_BYTES_MAX {
                 return None;
             }
-            add(object, path?, found, spent)
+            add(object, path?, found, cost)
         }
         "test" => {
             let path = path?;
@@ -173,14 +173,14 @@ fn text<'a>(operation: &'a Value, member: &str) -> Option<&'a str> {
     operation.get(member)?.as_str()
 }
 
-fn add(object: &mut Value, path: &str, value: Value, spent: &mut Spent) -> Option<()> {
+fn add(object: &mut Value, path: &str, value: Value, cost: &mut Cost) -> Option<()> {
     let (parent, step) = parent(object, path)?;
     match parent {
         Value::Object(map) => drop(map.insert(step, value)),
         Value::Array(items) if step == "-" => items.push(value),
         Value::Array(items) => {
             let at = index(&step, items.len() + 1).filter(|at| *at <= items.len())?;
-            spent.push(items.len() - at)?;
+            cost.shift(items.len() - at)?;
             items.insert(at, value);
         }
         _ => return None,
@@ -188,13 +188,13 @@ fn add(object: &mut Value, path: &str, value: Value, spent: &mut Spent) -> Optio
     Some(())
 }
 
-fn remove(object: &mut Value, path: &str, spent: &mut Spent) -> Option<Value> {
+fn remove(object: &mut Value, path: &str, cost: &mut Cost) -> Option<Value> {
     let (parent, step) = parent(object, path)?;
     match parent {
         Value::Object(map) => map.remove(&step),
         Value::Array(items) => {
             let at = index(&step, items.len()).filter(|at| *at < items.len())?;
-            spent.push(items.len() - at)?;
+            cost.shift(items.len() - at)?;
             Some(items.remove(at))
         }
         _ => None,
@@ -225,7 +225,7 @@ fn replace(object: &mut Value, path: &str, value: Value) -> Option<()> {
 fn find<'a>(object: &'a mut Value, path: &str) -> Option<&'a Value> {
     let (parent, step) = parent(object, path)?;
     match parent {
-        Value::Object(map) => Some(map.get(&step).unwrap_or(&NOTHING)),
+        Value::Object(map) => Some(map.get(&step).unwrap_or(&NULL)),
         Value::Array(items) => items.get(index(&step, items.len())?),
         _ => None,
     }
@@ -240,8 +240,8 @@ fn parent<'a>(object: &'a mut Value, path: &str) -> Option<(&'a mut Value, Strin
         at = match at {
             Value::Object(map) => map.get_mut(&unescaped(step))?,
             Value::Array(items) => {
-                let place = index(step, items.len())?;
-                items.get_mut(place)?
+                let position = index(step, items.len())?;
+                items.get_mut(position)?
             }
             _ => return None,
         };
@@ -254,17 +254,19 @@ fn unescaped(step: &str) -> String {
 }
 
 /// The place that a step names in a list of so many places; it may be behind the last.
-fn index(step: &str, places: usize) -> Option<usize> {
+fn index(step: &str, len: usize) -> Option<usize> {
     let index: i64 = step.parse().ok()?;
-    let from = if index < 0 { i64::try_from(places).ok()? } else { 0 };
+    let from = if index < 0 { i64::try_from(len).ok()? } else { 0 };
     usize::try_from(from + index).ok()
 }
 
 /// About how many bytes a value is as JSON.
-fn bytes(value: &Value) -> usize {
+fn json_size(value: &Value) -> usize {
     match value {
-        Value::Object(map) => map.iter().map(|(key, value)| key.len() + 4 + bytes(value)).sum::<usize>() + 2,
-        Value::Array(items) => items.iter().map(|item| bytes(item) + 1).sum::<usize>() + 2,
+        Value::Object(map) => {
+            map.iter().map(|(key, value)| key.len() + 4 + json_size(value)).sum::<usize>() + 2
+        }
+        Value::Array(items) => items.iter().map(|item| json_size(item) + 1).sum::<usize>() + 2,
         Value::String(text) => text.len() + 2,
         _ => 8,
     }

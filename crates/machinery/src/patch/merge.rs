@@ -30,15 +30,15 @@ pub fn merge(object: &Value, patch: &Value) -> Result<Value, Status> {
 }
 
 fn merge_objects(object: &mut Map<String, Value>, patch: &Map<String, Value>) {
-    for (name, wanted) in patch {
-        match (object.get_mut(name), wanted) {
+    for (name, value) in patch {
+        match (object.get_mut(name), value) {
             (_, Value::Null) => {
                 object.remove(name);
             }
-            (Some(Value::Object(found)), Value::Object(wanted)) => merge_objects(found, wanted),
-            (Some(found @ Value::Object(_)), wanted) => *found = wanted.clone(),
-            (_, wanted) => {
-                object.insert(name.clone(), without_nulls(wanted));
+            (Some(Value::Object(found)), Value::Object(value)) => merge_objects(found, value),
+            (Some(found @ Value::Object(_)), value) => *found = value.clone(),
+            (_, value) => {
+                object.insert(name.clone(), without_nulls(value));
             }
         }
     }

@@ -14,13 +14,13 @@ mod json;
 mod merge;
 mod strategic;
 
-pub use json::{check_json, json, json_if};
+pub use json::{check_json, json, json_if_tests_pass};
 pub use merge::merge;
 pub use strategic::strategic;
 
 /// The refusal of a body that is no patch at all.
-pub fn undecodable(why: impl std::fmt::Display) -> Status {
-    Status::bad_request(format!("error decoding patch: {why}"))
+pub fn undecodable(error: impl std::fmt::Display) -> Status {
+    Status::bad_request(format!("error decoding patch: {error}"))
 }
 
 /// The refusal of a patch that cannot be done to the object. It does not tell why, since

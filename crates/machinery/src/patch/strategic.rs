@@ -71,22 +71,24 @@ fn merge_objects(
     let directives: Vec<String> = patch.keys().filter(|name| is_directive(name)).cloned().collect();
     for name in directives {
         let value = patch.remove(&name).unwrap_or_default();
-        if let Some(field) = about(&name, DELETE_FROM, "invalid patch format of primitive list")? {
+        if let Some(field) = directive_field(&name, DELETE_FROM, "invalid patch format of primitive list")? {
             delete_from_list(&mut original, field, &value);
-        } else if let Some(field) = about(&name, SET_ORDER, "invalid patch format of setElementOrder list")? {
+        } else if let Some(field) =
+            directive_field(&name, SET_ORDER, "invalid patch format of setElementOrder list")?
+        {
             orders.insert(field.to_owned(), list(value)?);
         }
     }
     for (name, value) in patch {
         let field = schema.and_then(|s| s.field(&name));
         let order = orders.remove(&name);
-        let place = FieldSchema {
+        let target = FieldSchema {
             field,
             schema: field.map(Field::schema).or_else(|| schema?.child(&name)),
             order: order.as_deref(),
         };
         let before = original.get_mut(&name).map(Value::take);
-        match merge_values(before, value, place, depth)? {
+        match merge_values(before, value, target, depth)? {
             Some(after) => original.insert(name, after),
             None => original.remove(&name),
         };
@@ -95,15 +97,15 @@ fn merge_objects(
         let key = schema.and_then(|s| s.field(&name)).map(|f| &*f.merge_key).unwrap_or_default();
         if let Some(Value::Array(items)) = original.get_mut(&name) {
             check_items(items, &[])?;
-            let live = places(items, key);
-            *items = ordered(std::mem::take(items), &places(&order, key), &live, key);
+            let live = positions(items, key);
+            *items = ordered(std::mem::take(items), &positions(&order, key), &live, key);
         }
     }
     Ok(original)
 }
 
 /// The field that a directive is about; `None` for names that are no such directive.
-fn about<'a>(name: &'a str, directive: &str, malformed: &str) -> Result<Option<&'a str>, Status> {
+fn directive_field<'a>(name: &'a str, directive: &str, malformed: &str) -> Result<Option<&'a str>, Status> {
     let Some(rest) = name.strip_prefix(directive) else { return Ok(None) };
     rest.strip_prefix('/').map(Some).ok_or_else(|| Status::bad_request(malformed))
 }
@@ -120,48 +122,48 @@ struct FieldSchema<'a> {
 fn merge_values(
     before: Option<Value>,
     patch: Value,
-    place: FieldSchema<'_>,
+    target: FieldSchema<'_>,
     depth: usize,
 ) -> Result<Option<Value>, Status> {
-    let strategy = place.field.map(|f| f.patch).unwrap_or_default();
+    let strategy = target.field.map(|f| f.patch).unwrap_or_default();
     let merged = match (before, patch) {
         (_, Value::Null) => return Ok(None),
         // What does not merge is replaced by what the patch has, directives and all: they are fields
         // that no kind knows.
         (Some(Value::Object(_)), patch @ Value::Object(_)) if strategy.replace => patch,
         (Some(Value::Object(original)), Value::Object(patch)) => {
-            Value::Object(merge_objects(original, patch, place.schema, depth + 1)?)
+            Value::Object(merge_objects(original, patch, target.schema, depth + 1)?)
         }
         (Some(Value::Array(original)), Value::Array(items)) if strategy.merge => {
-            Value::Array(merge_lists(original, items, &place, depth + 1)?)
+            Value::Array(merge_lists(original, items, &target, depth + 1)?)
         }
-        (Some(Value::Array(_)), patch @ Value::Array(_)) if place.order.is_none() => patch,
+        (Some(Value::Array(_)), patch @ Value::Array(_)) if target.order.is_none() => patch,
         (_, patch) => {
-            if let (Some(order), Value::Array(items)) = (place.order, &patch) {
+            if let (Some(order), Value::Array(items)) = (target.order, &patch) {
                 check_items(&[], items)?;
-                check_order(items, order, place.field.map(|f| &*f.merge_key).unwrap_or_default())?;
+                check_order(items, order, target.field.map(|f| &*f.merge_key).unwrap_or_default())?;
             }
-            return Ok(plain(patch));
+            return Ok(without_directives(patch));
         }
     };
     Ok(Some(merged))
 }
 
 /// A value as a patch leaves it where nothing was.
-fn plain(mut value: Value) -> Option<Value> {
-    strip(&mut value).then_some(value)
+fn without_directives(mut value: Value) -> Option<Value> {
+    strip_directives(&mut value).then_some(value)
 }
 
 /// Takes out what only means something where there is an object to patch. Answers whether the value stays.
-fn strip(value: &mut Value) -> bool {
+fn strip_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(object) => {
             if object.get(DIRECTIVE).is_some_and(|directive| !directive.is_null()) {
                 return false;
             }
-            object.retain(|name, value| !is_directive(name) && !value.is_null() && strip(value));
+            object.retain(|name, value| !is_directive(name) && !value.is_null() && strip_directives(value));
         }
-        Value::Array(items) => items.retain_mut(strip),
+        Value::Array(items) => items.retain_mut(strip_directives),
         _ => {}
     }
     true
@@ -170,44 +172,46 @@ fn strip(value: &mut Value) -> bool {
 fn merge_lists(
     original: Vec<Value>,
     patch: Vec<Value>,
-    place: &FieldSchema<'_>,
+    target: &FieldSchema<'_>,
     depth: usize,
 ) -> Result<Vec<Value>, Status> {
-    let key = place.field.map(|f| &*f.merge_key).unwrap_or_default();
-    let schema = place.schema.and_then(Schema::item);
-    if let Some(order) = place.order {
+    let key = target.field.map(|f| &*f.merge_key).unwrap_or_default();
+    let schema = target.schema.and_then(Schema::item);
+    if let Some(order) = target.order {
         check_order(&patch, order, key)?;
     } else if original.is_empty() && patch.is_empty() {
         return Ok(original);
     }
     check_items(&original, &patch)?;
-    let live = places(&original, key);
+    let live = positions(&original, key);
     let mut merged = original;
     if let Some(scalar) = merged.iter().chain(&patch).find(|item| !item.is_object()) {
         if !key.is_empty() {
             let found = go::type_name(scalar);
-            return Err(failed(format!("expected a map[string]interface {{}}, but received a {found}")));
+            return Err(internal_error(format!(
+                "expected a map[string]interface {{}}, but received a {found}"
+            )));
         }
         let mut known: HashSet<&Value> = live.keys().collect();
         merged.extend(patch.iter().filter(|item| known.insert(*item)).cloned());
-        return Ok(ordered(merged, &places(place.order.unwrap_or(&patch), key), &live, key));
+        return Ok(ordered(merged, &positions(target.order.unwrap_or(&patch), key), &live, key));
     }
     let replace = delete_items(&mut merged, &patch, key)?;
-    let wanted = patch.into_iter().filter(|item| item.get(DIRECTIVE).is_none());
+    let patched = patch.into_iter().filter(|item| item.get(DIRECTIVE).is_none());
     if replace {
-        return Ok(wanted.filter_map(plain).collect());
+        return Ok(patched.filter_map(without_directives).collect());
     }
-    let wanted: Vec<Value> = wanted.collect();
-    let order = places(place.order.unwrap_or(&wanted), key);
-    let mut places = places(&merged, key);
-    for item in wanted {
+    let patched: Vec<Value> = patched.collect();
+    let order = positions(target.order.unwrap_or(&patched), key);
+    let mut indices = positions(&merged, key);
+    for item in patched {
         let Value::Object(object) = item else { continue };
-        let place = *places.entry(merge_key(&object, key)?.clone()).or_insert(merged.len());
-        match merged.get_mut(place) {
+        let target = *indices.entry(merge_key(&object, key)?.clone()).or_insert(merged.len());
+        match merged.get_mut(target) {
             Some(Value::Object(found)) => {
                 *found = merge_objects(std::mem::take(found), object, schema, depth)?;
             }
-            _ => merged.extend(plain(Value::Object(object))),
+            _ => merged.extend(without_directives(Value::Object(object))),
         }
     }
     Ok(ordered(merged, &order, &live, key))
@@ -225,7 +229,7 @@ fn delete_items(items: &mut Vec<Value>, patch: &[Value], key: &str) -> Result<bo
                 deleted.insert(merge_key(object, key)?);
             }
             Some(directive) if directive == "merge" => {
-                return Err(failed("merging lists cannot yet be specified in the patch"));
+                return Err(internal_error("merging lists cannot yet be specified in the patch"));
             }
             Some(other) => return Err(unknown_directive(other, object)),
         }
@@ -237,37 +241,39 @@ fn delete_items(items: &mut Vec<Value>, patch: &[Value], key: &str) -> Result<bo
 /// Refuses lists whose items are not of one type, and lists of lists.
 fn check_items(original: &[Value], patch: &[Value]) -> Result<(), Status> {
     let mut all = original.iter().chain(patch);
-    let Some(first) = all.next() else { return Err(failed("no elements in any of the given slices")) };
+    let Some(first) = all.next() else {
+        return Err(internal_error("no elements in any of the given slices"));
+    };
     if first.is_array() {
         return Err(unprocessable());
     }
     if all.any(|item| std::mem::discriminant(item) != std::mem::discriminant(first)) {
         let (original, patch) = (go::list(original), go::list(patch));
-        return Err(failed(format!("list element types are not identical: [{original} {patch}]")));
+        return Err(internal_error(format!("list element types are not identical: [{original} {patch}]")));
     }
     Ok(())
 }
 
 /// Refuses a patch whose items are not in the order that it gives itself; there may be more in that.
 fn check_order(patch: &[Value], order: &[Value], key: &str) -> Result<(), Status> {
-    let told_by = |item: &Value| match item {
+    let key_of = |item: &Value| match item {
         Value::Object(object) if !key.is_empty() => merge_key(object, key).cloned(),
         other => Ok(other.clone()),
     };
     if order.is_empty() {
         return Ok(());
     }
-    let mut places = order.iter();
+    let mut indices = order.iter();
     for item in patch.iter().filter(|item| item.get(DIRECTIVE).is_none()) {
-        let wanted = told_by(item)?;
+        let patched = key_of(item)?;
         loop {
-            let Some(place) = places.next() else {
+            let Some(target) = indices.next() else {
                 let (patch, order) = (go::list(patch), go::list(order));
-                return Err(failed(format!(
+                return Err(internal_error(format!(
                     "The order in patch list:\n{patch}\n doesn't match {SET_ORDER} list:\n{order}\n"
                 )));
             };
-            if told_by(place)? == wanted {
+            if key_of(target)? == patched {
                 break;
             }
         }
@@ -283,17 +289,17 @@ fn ordered(
     live: &HashMap<Value, usize>,
     key: &str,
 ) -> Vec<Value> {
-    let place = |list: &HashMap<Value, usize>, item: &Value| {
+    let target = |list: &HashMap<Value, usize>, item: &Value| {
         identity(item, key).and_then(|identity| list.get(identity)).copied()
     };
     let (mut named, others): (Vec<Value>, Vec<Value>) =
-        items.into_iter().partition(|i| place(order, i).is_some());
-    named.sort_by_cached_key(|item| place(order, item));
+        items.into_iter().partition(|i| target(order, i).is_some());
+    named.sort_by_cached_key(|item| target(order, item));
     let mut out = Vec::with_capacity(named.len() + others.len());
     let mut named = named.into_iter().peekable();
     for other in others {
         while let Some(next) = named.peek() {
-            let before = matches!((place(live, &other), place(live, next)), (Some(a), Some(b)) if a < b);
+            let before = matches!((target(live, &other), target(live, next)), (Some(a), Some(b)) if a < b);
             if before {
                 break;
             }
@@ -311,14 +317,14 @@ fn identity<'a>(item: &'a Value, key: &str) -> Option<&'a Value> {
 }
 
 /// Where each item is; of several with one identity, the first.
-fn places(items: &[Value], key: &str) -> HashMap<Value, usize> {
-    let mut places = HashMap::with_capacity(items.len());
+fn positions(items: &[Value], key: &str) -> HashMap<Value, usize> {
+    let mut indices = HashMap::with_capacity(items.len());
     for (at, item) in items.iter().enumerate() {
         if let Some(identity) = identity(item, key) {
-            places.entry(identity.clone()).or_insert(at);
+            indices.entry(identity.clone()).or_insert(at);
         }
     }
-    places
+    indices
 }
 
 fn retain_keys(original: &mut Object, patch: &Object) -> Result<(), Status> {
@@ -358,25 +364,26 @@ fn is_directive(name: &str) -> bool {
 fn list(value: Value) -> Result<Vec<Value>, Status> {
     match value {
         Value::Array(items) => Ok(items),
-        other => {
-            Err(failed(format!("expected a []interface {{}}, but received a {}", go::type_name(&other))))
-        }
+        other => Err(internal_error(format!(
+            "expected a []interface {{}}, but received a {}",
+            go::type_name(&other)
+        ))),
     }
 }
 
 /// A mistake that kube-apiserver takes for one of its own.
-fn failed(why: impl Into<String>) -> Status {
-    Status::failure(500, "", why)
+fn internal_error(message: impl Into<String>) -> Status {
+    Status::failure(500, "", message)
 }
 
 fn unknown_directive(directive: &Value, object: &Object) -> Status {
-    failed(format!("unknown patch type: {} in map: {}", go::text(directive), go::object(object)))
+    internal_error(format!("unknown patch type: {} in map: {}", go::text(directive), go::object(object)))
 }
 
 /// The value that tells an item from others.
 fn merge_key<'a>(item: &'a Object, key: &str) -> Result<&'a Value, Status> {
     let is_scalar = |value: &&Value| !matches!(value, Value::Object(_) | Value::Array(_));
     item.get(key).filter(is_scalar).ok_or_else(|| {
-        failed(format!("map: {} does not contain declared merge key: {key}", go::object(item)))
+        internal_error(format!("map: {} does not contain declared merge key: {key}", go::object(item)))
     })
 }

@@ -25,7 +25,7 @@ const WHOLE_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
 /// When the bytes are no such message, or exceed the bounds.
 pub(super) fn message(bytes: &[u8], message: &'static Message) -> Result<Map<String, Value>, DecodeError> {
     let mut map = Map::new();
-    Walk { values_left: VALUES_MAX }.fields(bytes, message, &mut map, 1)?;
+    Decoder { values_left: VALUES_MAX }.fields(bytes, message, &mut map, 1)?;
     Ok(map)
 }
 
@@ -42,11 +42,11 @@ pub(super) fn wrong_wire_type(field: &str, wire: Wire<'_>) -> DecodeError {
     DecodeError::WrongWireType { wire_type: wire.wire_type(), field }
 }
 
-struct Walk {
+struct Decoder {
     values_left: usize,
 }
 
-impl Walk {
+impl Decoder {
     /// Reads the fields of a message that stands at `depth` into an object.
     fn fields(
         &mut self,
@@ -73,8 +73,8 @@ impl Walk {
                     }
                     (_, None) => {}
                 },
-                Shape::One => self.one(field, wire, into, depth + 1)?,
-                Shape::List => self.item(field, wire, into, depth + 2)?,
+                Shape::One => self.singular(field, wire, into, depth + 1)?,
+                Shape::List => self.repeated(field, wire, into, depth + 2)?,
                 Shape::Map => self.entry(field, wire, into, depth + 2)?,
             }
         }
@@ -86,7 +86,7 @@ impl Walk {
         Ok(())
     }
 
-    fn one(
+    fn singular(
         &mut self,
         field: &Field,
         wire: Wire<'_>,
@@ -103,7 +103,7 @@ impl Walk {
         Ok(())
     }
 
-    fn item(
+    fn repeated(
         &mut self,
         field: &Field,
         wire: Wire<'_>,
@@ -207,9 +207,9 @@ impl Walk {
     }
 
     fn enveloped(&mut self, raw: &[u8], depth: usize) -> Result<Value, DecodeError> {
-        let envelope = envelope::open(raw)?;
+        let envelope = envelope::decode_envelope(raw)?;
         let message =
-            protobuf::of_kind(&envelope.api_version, &envelope.kind).ok_or(DecodeError::NoMessage)?;
+            protobuf::for_kind(&envelope.api_version, &envelope.kind).ok_or(DecodeError::NoMessage)?;
         let mut map = Map::new();
         self.fields(envelope.raw, message, &mut map, depth)?;
         map.insert("apiVersion".to_owned(), Value::String(envelope.api_version));

@@ -26,12 +26,14 @@ pub(super) fn message(
             continue;
         }
         let Some(value) = map.get(field.name).filter(|value| !value.is_null()) else { continue };
-        let misfit = || EncodeError::Value { message: message.name, field: field.name };
+        let type_error = || EncodeError::Value { message: message.name, field: field.name };
         match (field.shape, value) {
-            (Shape::One | Shape::Inlined, value) => one(out, field, field.number, value, &misfit)?,
+            (Shape::One | Shape::Inlined, value) => {
+                field_value(out, field, field.number, value, &type_error)?
+            }
             (Shape::List, Value::Array(items)) => {
                 for item in items {
-                    one(out, field, field.number, item, &misfit)?;
+                    field_value(out, field, field.number, item, &type_error)?;
                 }
             }
             (Shape::Map, Value::Object(entries)) => {
@@ -40,11 +42,11 @@ pub(super) fn message(
                 for (key, value) in entries {
                     put_nested(out, field.number, |out| {
                         put_bytes(out, 1, key.as_bytes());
-                        one(out, field, 2, value, &misfit)
+                        field_value(out, field, 2, value, &type_error)
                     })?;
                 }
             }
-            _ => return Err(misfit()),
+            _ => return Err(type_error()),
         }
     }
     Ok(())
@@ -62,32 +64,32 @@ fn inlined(out: &mut Vec<u8>, field: &Field, map: &Map<String, Value>) -> Result
 }
 
 /// Appends one value of a field's type under `number`. A null in a list or map is its zero.
-fn one(
+fn field_value(
     out: &mut Vec<u8>,
     field: &Field,
     number: u32,
     value: &Value,
-    misfit: &impl Fn() -> EncodeError,
+    type_error: &impl Fn() -> EncodeError,
 ) -> Result<(), EncodeError> {
     match field.ty {
         Type::Bool => {
             let flag = if value.is_null() { Some(false) } else { value.as_bool() };
-            put_number(out, number, flag.ok_or_else(misfit)?.into());
+            put_number(out, number, flag.ok_or_else(type_error)?.into());
         }
         Type::Int32 | Type::Int64 => {
             let whole = if value.is_null() { Some(0) } else { value.as_i64() };
-            put_number(out, number, whole.ok_or_else(misfit)? as u64);
+            put_number(out, number, whole.ok_or_else(type_error)? as u64);
         }
         Type::Double => {
             let float = if value.is_null() { Some(0.0) } else { value.as_f64() };
-            put_fixed64(out, number, float.ok_or_else(misfit)?.to_bits());
+            put_fixed64(out, number, float.ok_or_else(type_error)?.to_bits());
         }
-        Type::String => put_bytes(out, number, text(value).ok_or_else(misfit)?.as_bytes()),
+        Type::String => put_bytes(out, number, text(value).ok_or_else(type_error)?.as_bytes()),
         Type::Bytes => {
             let bytes = text(value).and_then(|text| STANDARD.decode(text).ok());
-            put_bytes(out, number, &bytes.ok_or_else(misfit)?);
+            put_bytes(out, number, &bytes.ok_or_else(type_error)?);
         }
-        _ => put_nested(out, number, |out| nested(out, field.ty, value, misfit))?,
+        _ => put_nested(out, number, |out| nested(out, field.ty, value, type_error))?,
     }
     Ok(())
 }
@@ -97,7 +99,7 @@ fn nested(
     out: &mut Vec<u8>,
     ty: Type,
     value: &Value,
-    misfit: &impl Fn() -> EncodeError,
+    type_error: &impl Fn() -> EncodeError,
 ) -> Result<(), EncodeError> {
     if value.is_null() && ty != Type::Json {
         return Ok(());
@@ -110,19 +112,19 @@ fn nested(
         Type::IntOrString => scalar::write_int_or_string(out, value),
         Type::Strings => scalar::write_strings(out, 1, value),
         Type::Json => {
-            let bytes = serde_json::to_vec(value).map_err(|_| misfit())?;
+            let bytes = serde_json::to_vec(value).map_err(|_| type_error())?;
             put_bytes(out, 1, &bytes);
             true
         }
         Type::SchemaOrList | Type::SchemaOrBool | Type::SchemaOrStrings => {
-            return union(out, ty, value, misfit);
+            return union(out, ty, value, type_error);
         }
         _ => match (ty.message(), value) {
             (Some(inner), Value::Object(map)) => return message(out, inner, map),
             _ => false,
         },
     };
-    if fits { Ok(()) } else { Err(misfit()) }
+    if fits { Ok(()) } else { Err(type_error()) }
 }
 
 /// Appends a union of schemas in a CustomResourceDefinition.
@@ -130,12 +132,12 @@ fn union(
     out: &mut Vec<u8>,
     ty: Type,
     value: &Value,
-    misfit: &impl Fn() -> EncodeError,
+    type_error: &impl Fn() -> EncodeError,
 ) -> Result<(), EncodeError> {
-    let schema = protobuf::crd_schema().ok_or_else(misfit)?;
+    let schema = protobuf::crd_schema().ok_or_else(type_error)?;
     let put_schema = |out: &mut Vec<u8>, number: u32, value: &Value| match value {
         Value::Object(map) => put_nested(out, number, |out| message(out, schema, map)),
-        _ => Err(misfit()),
+        _ => Err(type_error()),
     };
     match (ty, value) {
         (Type::SchemaOrBool, Value::Bool(flag)) => put_number(out, 1, (*flag).into()),
@@ -151,7 +153,7 @@ fn union(
         }
         (Type::SchemaOrStrings, list @ Value::Array(_)) => {
             if !scalar::write_strings(out, 2, list) {
-                return Err(misfit());
+                return Err(type_error());
             }
         }
         (_, value) => put_schema(out, 1, value)?,

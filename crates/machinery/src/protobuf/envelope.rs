@@ -28,7 +28,7 @@ pub struct Envelope<'a> {
 ///
 /// # Errors
 /// When the prefix is missing or what follows is no `Unknown`.
-pub fn open(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
+pub fn decode_envelope(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
     if bytes.is_empty() {
         return Err(DecodeError::Empty);
     }
@@ -69,9 +69,9 @@ fn type_meta(bytes: &[u8], envelope: &mut Envelope<'_>) -> Result<(), DecodeErro
 ///
 /// # Errors
 /// When the kind has no protobuf form, or a value is not what its field holds.
-pub fn seal(object: &Value) -> Result<Vec<u8>, EncodeError> {
+pub fn encode_object(object: &Value) -> Result<Vec<u8>, EncodeError> {
     let (api_version, kind) = (meta::api_version(object), meta::kind(object));
-    let message = protobuf::of_kind(api_version, kind);
+    let message = protobuf::for_kind(api_version, kind);
     let (Some(message), Value::Object(map)) = (message, object) else {
         return Err(no_message(api_version, kind));
     };
@@ -99,7 +99,7 @@ fn head(api_version: &str, kind: &str) -> Vec<u8> {
 /// A list that is written item by item, so that it need not be held as a value: first the items,
 /// then what comes before them, which says how long all of them are.
 #[derive(Debug)]
-pub struct List<'a> {
+pub struct ListEncoder<'a> {
     api_version: &'a str,
     kind: &'a str,
     metadata: &'static Field,
@@ -107,14 +107,14 @@ pub struct List<'a> {
     item: &'static Message,
 }
 
-impl<'a> List<'a> {
+impl<'a> ListEncoder<'a> {
     /// The list of a kind, such as `PodList`.
     ///
     /// # Errors
     /// When there is no such list with a protobuf form.
-    pub fn of_kind(api_version: &'a str, kind: &'a str) -> Result<Self, EncodeError> {
+    pub fn for_kind(api_version: &'a str, kind: &'a str) -> Result<Self, EncodeError> {
         let find = || {
-            let message = protobuf::of_kind(api_version, kind)?;
+            let message = protobuf::for_kind(api_version, kind)?;
             let metadata = message.fields.iter().find(|field| field.name == "metadata")?;
             let items = message.fields.iter().find(|field| field.name == "items")?;
             let item = items.ty.message().filter(|_| items.shape == Shape::List)?;

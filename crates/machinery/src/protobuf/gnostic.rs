@@ -13,9 +13,9 @@ use serde_json::{Map, Value};
 use super::wire::{put_bytes, put_fixed64, put_nested, put_number};
 
 /// The media type under which documents are asked for.
-pub const ASKED_AS: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+pub const ACCEPT_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 /// The media type under which they are sent; clients may ask for it too.
-pub const SENT_AS: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+pub const RESPONSE_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// Keywords of a schema that are text, and their numbers.
 const TEXTS: [(&str, u32); 5] =
@@ -46,13 +46,13 @@ pub fn swagger(document: &Value) -> Vec<u8> {
     });
     nested(&mut out, 8, |out| paths::write(out, document.get("paths").unwrap_or(&Value::Null)));
     if let Some(Value::Object(definitions)) = document.get("definitions") {
-        nested(&mut out, 9, |out| named(out, definitions));
+        nested(&mut out, 9, |out| named_schemas(out, definitions));
     }
     out
 }
 
 /// Schemas by name, as pairs.
-fn named(out: &mut Vec<u8>, schemas: &Map<String, Value>) {
+fn named_schemas(out: &mut Vec<u8>, schemas: &Map<String, Value>) {
     for (name, value) in schemas {
         nested(out, 1, |out| {
             put_bytes(out, 1, name.as_bytes());
@@ -88,12 +88,12 @@ fn schema(out: &mut Vec<u8>, schema: &Value) {
 fn composite(out: &mut Vec<u8>, keywords: &Map<String, Value>) {
     for (keyword, value) in keywords {
         match (keyword.as_str(), value) {
-            ("default", value) => nested(out, 5, |out| anything(out, value)),
+            ("default", value) => nested(out, 5, |out| any_value(out, value)),
             ("required", Value::Array(names)) => {
                 names.iter().for_each(|name| put_text(out, 19, Some(name)));
             }
             ("enum", Value::Array(values)) => {
-                values.iter().for_each(|value| nested(out, 20, |out| anything(out, value)));
+                values.iter().for_each(|value| nested(out, 20, |out| any_value(out, value)));
             }
             ("additionalProperties", Value::Bool(flag)) => {
                 nested(out, 21, |out| put_number(out, 2, (*flag).into()));
@@ -108,8 +108,10 @@ fn composite(out: &mut Vec<u8>, keywords: &Map<String, Value>) {
             ("allOf", Value::Array(all)) => {
                 all.iter().for_each(|inner| nested(out, 24, |out| schema(out, inner)));
             }
-            ("properties", Value::Object(properties)) => nested(out, 25, |out| named(out, properties)),
-            ("example", value) => nested(out, 30, |out| anything(out, value)),
+            ("properties", Value::Object(properties)) => {
+                nested(out, 25, |out| named_schemas(out, properties))
+            }
+            ("example", value) => nested(out, 30, |out| any_value(out, value)),
             (name, value) if name.starts_with("x-") => extension(out, 31, name, value),
             _ => {}
         }
@@ -119,12 +121,12 @@ fn composite(out: &mut Vec<u8>, keywords: &Map<String, Value>) {
 fn extension(out: &mut Vec<u8>, number: u32, name: &str, value: &Value) {
     nested(out, number, |out| {
         put_bytes(out, 1, name.as_bytes());
-        nested(out, 2, |out| anything(out, value));
+        nested(out, 2, |out| any_value(out, value));
     });
 }
 
 /// Any value, as the text of a YAML document; JSON is YAML.
-fn anything(out: &mut Vec<u8>, value: &Value) {
+fn any_value(out: &mut Vec<u8>, value: &Value) {
     put_bytes(out, 2, format!("{value}\n").as_bytes());
 }
 

@@ -28,7 +28,7 @@ use coracle_api::protobuf::{self, Message};
 use coracle_api::schema::Schema;
 use serde_json::{Map, Value};
 
-pub use envelope::{Envelope, List, open, seal, watch_event};
+pub use envelope::{Envelope, ListEncoder, decode_envelope, encode_object, watch_event};
 
 /// The media type of objects as protobuf.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
@@ -130,7 +130,7 @@ pub enum EncodeError {
 ///
 /// # Errors
 /// When the content is no message of the kind, or the kind has no protobuf form.
-pub fn object(envelope: &Envelope<'_>, schema: &Schema) -> Result<Value, DecodeError> {
+pub fn decode_object(envelope: &Envelope<'_>, schema: &Schema) -> Result<Value, DecodeError> {
     let mut map = Map::new();
     let expected = protobuf::message(&schema.definition).ok_or(DecodeError::NoMessage)?;
     if let Some(message) = message_of(envelope, schema, expected) {
@@ -157,7 +157,7 @@ fn message_of(
         return Some(expected);
     }
     let kind = if envelope.kind.is_empty() { schema.short_definition() } else { &envelope.kind };
-    protobuf::of_kind(&envelope.api_version, kind)
+    protobuf::for_kind(&envelope.api_version, kind)
 }
 
 #[cfg(test)]

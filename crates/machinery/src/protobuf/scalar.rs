@@ -89,25 +89,25 @@ pub(super) fn write_quantity(out: &mut Vec<u8>, value: &Value) -> bool {
 /// # Errors
 /// When it is no such message.
 pub(super) fn read_int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
-    let (mut is_text, mut number, mut words) = (false, 0_i32, String::new());
+    let (mut is_text, mut number, mut string) = (false, 0_i32, String::new());
     let mut reader = Reader::new(bytes, "IntOrString");
     while let Some((field, wire)) = reader.next()? {
         match (field, wire) {
             (1, Wire::Varint(value)) => is_text = value as i64 == 1,
             (2, Wire::Varint(value)) => number = value as i32,
-            (3, Wire::Bytes(bytes)) => words = text(bytes),
+            (3, Wire::Bytes(bytes)) => string = text(bytes),
             (1, _) => return Err(wrong_wire_type("type", wire)),
             (2, _) => return Err(wrong_wire_type("intVal", wire)),
             (3, _) => return Err(wrong_wire_type("strVal", wire)),
             _ => {}
         }
     }
-    Ok(if is_text { Value::String(words) } else { number.into() })
+    Ok(if is_text { Value::String(string) } else { number.into() })
 }
 
 /// Writes a whole number or text; false when the value is neither.
 pub(super) fn write_int_or_string(out: &mut Vec<u8>, value: &Value) -> bool {
-    let (kind, number, words) = match value {
+    let (kind, number, string) = match value {
         Value::String(text) => (1, 0, text.as_str()),
         Value::Number(number) => match number.as_i64().map(i32::try_from) {
             Some(Ok(number)) => (0, number, ""),
@@ -117,7 +117,7 @@ pub(super) fn write_int_or_string(out: &mut Vec<u8>, value: &Value) -> bool {
     };
     put_number(out, 1, kind);
     put_number(out, 2, i64::from(number) as u64);
-    put_bytes(out, 3, words.as_bytes());
+    put_bytes(out, 3, string.as_bytes());
     true
 }
 

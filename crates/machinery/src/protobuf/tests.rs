@@ -130,7 +130,7 @@ fn what_go_writes_without_zeros_is_written_byte_by_byte() {
     let value = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c1", "generateName": "",
         "namespace": "", "selfLink": "", "uid": "", "resourceVersion": "", "generation": 0, "creationTimestamp": ""},
         "data": {"z": "y", "a": "b"}});
-    assert_eq!(seal(&value).unwrap(), body);
+    assert_eq!(encode_object(&value).unwrap(), body);
 }
 
 /// A small generator of numbers (xorshift), so that samples differ and a failure repeats.
@@ -259,7 +259,7 @@ fn objects_of_every_kind_come_back_as_they_were() {
     let mut dice = Dice(0x9e37_79b9_7f4a_7c15);
     for (api_version, kind) in kinds() {
         let message =
-            protobuf::of_kind(&api_version, &kind).unwrap_or_else(|| panic!("{api_version} {kind}"));
+            protobuf::for_kind(&api_version, &kind).unwrap_or_else(|| panic!("{api_version} {kind}"));
         for _ in 0..12 {
             let mut map = sample(message, &mut dice, 0);
             map.insert("apiVersion".to_owned(), api_version.clone().into());
@@ -269,9 +269,9 @@ fn objects_of_every_kind_come_back_as_they_were() {
                 Some(Value::Array(items)) if kind.ends_with("List") => items.iter_mut().for_each(tidy),
                 _ => tidy(&mut object),
             }
-            let bytes = seal(&object).unwrap();
-            assert_eq!(bytes, seal(&object).unwrap(), "{kind}");
-            let envelope = open(&bytes).unwrap();
+            let bytes = encode_object(&object).unwrap();
+            assert_eq!(bytes, encode_object(&object).unwrap(), "{kind}");
+            let envelope = decode_envelope(&bytes).unwrap();
             let mut back = Value::Object(super::decode::message(envelope.raw, message).unwrap());
             back["apiVersion"] = envelope.api_version.into();
             back["kind"] = envelope.kind.into();
@@ -295,20 +295,20 @@ fn lists_written_item_by_item_are_lists() {
     let metadata = json!({"resourceVersion": "7", "continue": "x", "remainingItemCount": 3});
     for (api_version, kind) in [("v1", "ConfigMapList"), ("meta.k8s.io/v1beta1", "PartialObjectMetadataList")]
     {
-        let list = List::of_kind(api_version, kind).unwrap();
+        let list = ListEncoder::for_kind(api_version, kind).unwrap();
         let mut body = Vec::new();
         items.iter().for_each(|item| list.item(item, &mut body).unwrap());
         let mut bytes = list.head(&metadata, body.len()).unwrap();
         bytes.extend(body);
         bytes.extend_from_slice(list.tail());
-        let envelope = open(&bytes).unwrap();
-        let message = protobuf::of_kind(api_version, kind).unwrap();
+        let envelope = decode_envelope(&bytes).unwrap();
+        let message = protobuf::for_kind(api_version, kind).unwrap();
         let back = super::decode::message(envelope.raw, message).unwrap();
         assert_eq!(back["metadata"], metadata);
         assert_eq!(back["items"][1]["metadata"]["name"], "b");
         assert_eq!((envelope.api_version.as_str(), envelope.kind.as_str()), (api_version, kind));
     }
-    assert!(List::of_kind("v1", "Pod").is_err());
+    assert!(ListEncoder::for_kind("v1", "Pod").is_err());
 }
 
 #[test]
@@ -465,9 +465,9 @@ fn damaged_bodies_never_do_harm() {
                 damaged[at] = dice.roll(256) as u8;
             }
             if let Ok(value) = read(&damaged, Format::Protobuf, schema)
-                && protobuf::of_kind(meta::api_version(&value), meta::kind(&value)).is_some()
+                && protobuf::for_kind(meta::api_version(&value), meta::kind(&value)).is_some()
             {
-                seal(&value).unwrap();
+                encode_object(&value).unwrap();
             }
         }
     }
@@ -476,18 +476,21 @@ fn damaged_bodies_never_do_harm() {
 #[test]
 fn old_clients_evict_too() {
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
-    let sealed = seal(&eviction).unwrap();
-    let old = Envelope { api_version: "policy/v1beta1".to_owned(), ..open(&sealed).unwrap() };
-    assert_eq!(object(&old, builtin("policy.v1.Eviction")).unwrap()["metadata"]["name"], "p");
+    let sealed = encode_object(&eviction).unwrap();
+    let old = Envelope { api_version: "policy/v1beta1".to_owned(), ..decode_envelope(&sealed).unwrap() };
+    assert_eq!(decode_object(&old, builtin("policy.v1.Eviction")).unwrap()["metadata"]["name"], "p");
 }
 
 #[test]
 fn what_has_no_protobuf_form_says_so() {
     let lamp = json!({"apiVersion": "gold.test/v1", "kind": "Lamp"});
     assert_eq!(
-        seal(&lamp).unwrap_err().to_string(),
+        encode_object(&lamp).unwrap_err().to_string(),
         "\"Lamp\" in version \"gold.test/v1\" has no protobuf form"
     );
     let odd = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": 1}});
-    assert_eq!(seal(&odd).unwrap_err().to_string(), "core.v1.ConfigMap.data cannot be written as protobuf");
+    assert_eq!(
+        encode_object(&odd).unwrap_err().to_string(),
+        "core.v1.ConfigMap.data cannot be written as protobuf"
+    );
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 pub(super) const UNKNOWN: &str = "<unknown>";
 
 /// A duration in seconds as `5s`, `3m10s`, `2d3h`, `400d`, `2y35d`.
-pub fn human(seconds: i64) -> String {
+pub fn human_duration(seconds: i64) -> String {
     let two = |big: i64, unit: &str, small: i64, small_unit: &str| {
         if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{small_unit}") }
     };
@@ -32,7 +32,7 @@ pub fn human(seconds: i64) -> String {
 /// How long before `now` a written time was; `<unknown>` without one.
 pub(super) fn since(text: &str, now: Timestamp) -> String {
     match time::parse(text) {
-        Some(then) => human(now.duration_since(then).as_secs()),
+        Some(then) => human_duration(now.duration_since(then).as_secs()),
         None => UNKNOWN.to_owned(),
     }
 }
@@ -72,7 +72,7 @@ mod tests {
             (3000 * day, "8y"),
         ];
         for (seconds, text) in rows {
-            assert_eq!(human(seconds), text);
+            assert_eq!(human_duration(seconds), text);
         }
     }
 }

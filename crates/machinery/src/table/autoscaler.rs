@@ -31,24 +31,24 @@ pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 
 /// The present and the wanted value of each metric, `cpu: 10%/80%`.
 fn targets(object: &Value) -> String {
-    let (wanted, present) = (list(object, "spec.metrics"), list(object, "status.currentMetrics"));
-    if wanted.is_empty() {
+    let (desired, observed) = (list(object, "spec.metrics"), list(object, "status.currentMetrics"));
+    if desired.is_empty() {
         return "<none>".to_owned();
     }
-    let shown: Vec<String> = wanted
+    let shown: Vec<String> = desired
         .iter()
         .take(SHOWN_MAX)
         .enumerate()
-        .map(|(i, metric)| target(metric, present.get(i).unwrap_or(&Value::Null)))
+        .map(|(i, metric)| target(metric, observed.get(i).unwrap_or(&Value::Null)))
         .collect();
     let shown = shown.join(", ");
-    match wanted.len() {
+    match desired.len() {
         all if all > SHOWN_MAX => format!("{shown} + {} more...", all - SHOWN_MAX),
         _ => shown,
     }
 }
 
-fn target(metric: &Value, present: &Value) -> String {
+fn target(metric: &Value, observed: &Value) -> String {
     let field = match text(metric, "type") {
         "External" => "external",
         "Object" => "object",
@@ -57,23 +57,23 @@ fn target(metric: &Value, present: &Value) -> String {
         "ContainerResource" => "containerResource",
         _ => return "<unknown type>".to_owned(),
     };
-    let (source, state) = (at(metric, field), at(present, field));
-    let (wanted, current) = (at(source, "target"), at(state, "current"));
+    let (source, state) = (at(metric, field), at(observed, field));
+    let (desired, current) = (at(source, "target"), at(state, "current"));
     let now = |name| if state.is_null() { UNKNOWN } else { amount(current, name) };
-    let per_pod = has(wanted, "averageValue");
+    let per_pod = has(desired, "averageValue");
     match field {
         "external" | "object" if per_pod => {
             let now = if has(current, "averageValue") { amount(current, "averageValue") } else { UNKNOWN };
-            format!("{now}/{} (avg)", amount(wanted, "averageValue"))
+            format!("{now}/{} (avg)", amount(desired, "averageValue"))
         }
-        "external" | "object" => format!("{}/{}", now("value"), amount(wanted, "value")),
-        "pods" => format!("{}/{}", now("averageValue"), amount(wanted, "averageValue")),
+        "external" | "object" => format!("{}/{}", now("value"), amount(desired, "value")),
+        "pods" => format!("{}/{}", now("averageValue"), amount(desired, "averageValue")),
         _ if per_pod => {
-            format!("{}: {}/{}", text(source, "name"), now("averageValue"), amount(wanted, "averageValue"))
+            format!("{}: {}/{}", text(source, "name"), now("averageValue"), amount(desired, "averageValue"))
         }
         _ => {
-            let (now, wanted) = (share(current, UNKNOWN), share(wanted, "<auto>"));
-            format!("{}: {now}/{wanted}", text(source, "name"))
+            let (now, desired) = (utilization(current, UNKNOWN), utilization(desired, "<auto>"));
+            format!("{}: {now}/{desired}", text(source, "name"))
         }
     }
 }
@@ -84,6 +84,6 @@ fn amount<'a>(value: &'a Value, name: &str) -> &'a str {
 }
 
 /// The average use in percent, or what stands for none.
-fn share(value: &Value, missing: &str) -> String {
-    int(value, "averageUtilization").map_or_else(|| missing.to_owned(), |share| format!("{share}%"))
+fn utilization(value: &Value, missing: &str) -> String {
+    int(value, "averageUtilization").map_or_else(|| missing.to_owned(), |percent| format!("{percent}%"))
 }

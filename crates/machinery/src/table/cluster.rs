@@ -4,7 +4,7 @@ use coracle_api::meta;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::age::{age, human};
+use super::age::{age, human_duration};
 use super::workload::or_none;
 use crate::view::{at, flag, has, int, list, text};
 
@@ -23,13 +23,18 @@ fn or_unset<'a>(object: &'a Value, path: &str) -> &'a str {
 /// Name, Status, Message, Error.
 pub(super) fn component(object: &Value, _now: Timestamp) -> Vec<Value> {
     let healthy = list(object, "conditions").iter().find(|c| text(c, "type") == "Healthy");
-    let told = healthy.unwrap_or(&Value::Null);
+    let condition = healthy.unwrap_or(&Value::Null);
     let status = match healthy.map(|c| text(c, "status")) {
         None => "Unknown",
         Some("True") => "Healthy",
         Some(_) => "Unhealthy",
     };
-    vec![json!(meta::name(object)), json!(status), json!(text(told, "message")), json!(text(told, "error"))]
+    vec![
+        json!(meta::name(object)),
+        json!(status),
+        json!(text(condition, "message")),
+        json!(text(condition, "error")),
+    ]
 }
 
 /// Name, Status, Roles, Age, Version, Internal-IP, External-IP, OS-Image, Kernel-Version,
@@ -199,16 +204,16 @@ pub(super) fn runtime_class(object: &Value, now: Timestamp) -> Vec<Value> {
 /// Name, Age, SignerName, Requestor, RequestedDuration, Condition.
 pub(super) fn signing_request(object: &Value, now: Timestamp) -> Vec<Value> {
     let conditions = list(object, "status.conditions");
-    let told = |ty: &str| conditions.iter().any(|c| text(c, "type") == ty);
-    let verdict = ["Denied", "Approved"].into_iter().find(|ty| told(ty));
+    let condition = |ty: &str| conditions.iter().any(|c| text(c, "type") == ty);
+    let verdict = ["Denied", "Approved"].into_iter().find(|ty| condition(ty));
     let mut words = vec![verdict.unwrap_or("Pending")];
-    if told("Failed") {
+    if condition("Failed") {
         words.push("Failed");
     }
     if !text(object, "status.certificate").is_empty() {
         words.push("Issued");
     }
-    let duration = int(object, "spec.expirationSeconds").map_or_else(|| "<none>".to_owned(), human);
+    let duration = int(object, "spec.expirationSeconds").map_or_else(|| "<none>".to_owned(), human_duration);
     vec![
         json!(meta::name(object)),
         json!(age(object, now)),
@@ -222,7 +227,7 @@ pub(super) fn signing_request(object: &Value, now: Timestamp) -> Vec<Value> {
 /// Name, Service, Available, Age.
 pub(super) fn api_service(object: &Value, now: Timestamp) -> Vec<Value> {
     let service = at(object, "spec.service");
-    let place = if service.is_null() {
+    let backend = if service.is_null() {
         "Local".to_owned()
     } else {
         format!("{}/{}", text(service, "namespace"), text(service, "name"))
@@ -235,7 +240,7 @@ pub(super) fn api_service(object: &Value, now: Timestamp) -> Vec<Value> {
         Some(c) => format!("{} ({})", text(c, "status"), text(c, "reason")),
         None => "Unknown".to_owned(),
     };
-    vec![json!(meta::name(object)), json!(place), json!(available), json!(age(object, now))]
+    vec![json!(meta::name(object)), json!(backend), json!(available), json!(age(object, now))]
 }
 
 /// Name, Webhooks, Age.

@@ -50,49 +50,49 @@ fn lookup<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
 
 fn follow<'a>(at: &'a Value, steps: &[String]) -> Option<&'a Value> {
     let Some((step, rest)) = steps.split_first() else { return Some(at) };
-    branches(at, step).into_iter().find_map(|next| follow(next, rest))
+    select(at, step).into_iter().find_map(|next| follow(next, rest))
 }
 
 /// Where one step leads to.
-fn branches<'a>(at: &'a Value, step: &str) -> Vec<&'a Value> {
+fn select<'a>(at: &'a Value, step: &str) -> Vec<&'a Value> {
     let Some(inner) = step.strip_prefix('[').and_then(|step| step.strip_suffix(']')) else {
         return at.get(step).into_iter().collect();
     };
     let items = at.as_array().map(Vec::as_slice).unwrap_or_default();
     // Negative places are counted from the end.
-    let place = |text: &str| {
-        let place: i64 = text.trim().parse().ok()?;
-        usize::try_from(if place < 0 { place + items.len() as i64 } else { place }).ok()
+    let index = |text: &str| {
+        let index: i64 = text.trim().parse().ok()?;
+        usize::try_from(if index < 0 { index + items.len() as i64 } else { index }).ok()
     };
     match inner {
         "*" => at.as_object().map_or_else(|| items.iter().collect(), |members| members.values().collect()),
-        _ if inner.starts_with('?') => items.iter().filter(|item| holds(item, inner)).collect(),
+        _ if inner.starts_with('?') => items.iter().filter(|item| matches_filter(item, inner)).collect(),
         _ if inner.starts_with(['\'', '"']) => at.get(inner.trim_matches(['\'', '"'])).into_iter().collect(),
         _ => match inner.split_once(':') {
             Some((from, to)) => {
-                let from = place(from).unwrap_or_default();
-                let to = place(to).unwrap_or(items.len()).min(items.len());
+                let from = index(from).unwrap_or_default();
+                let to = index(to).unwrap_or(items.len()).min(items.len());
                 items.get(from..to).unwrap_or_default().iter().collect()
             }
-            None => place(inner).and_then(|place| items.get(place)).into_iter().collect(),
+            None => index(inner).and_then(|index| items.get(index)).into_iter().collect(),
         },
     }
 }
 
 /// Whether a filter such as `?(@.type=="Ready")` takes an item.
-fn holds(item: &Value, filter: &str) -> bool {
+fn matches_filter(item: &Value, filter: &str) -> bool {
     let filter = filter.trim_start_matches('?').trim().trim_start_matches('(').trim_end_matches(')');
-    let (path, wanted, equal) = match (filter.split_once("=="), filter.split_once("!=")) {
-        (Some((path, wanted)), _) => (path, Some(wanted), true),
-        (None, Some((path, wanted))) => (path, Some(wanted), false),
+    let (path, expected, equal) = match (filter.split_once("=="), filter.split_once("!=")) {
+        (Some((path, expected)), _) => (path, Some(expected), true),
+        (None, Some((path, expected))) => (path, Some(expected), false),
         (None, None) => (filter, None, true),
     };
     let found = lookup(item, path.trim().trim_start_matches('@'));
-    let Some(wanted) = wanted.map(str::trim) else { return found.is_some() };
-    let wanted = wanted.trim_matches(|c| c == '\'' || c == '"');
+    let Some(expected) = expected.map(str::trim) else { return found.is_some() };
+    let expected = expected.trim_matches(|c| c == '\'' || c == '"');
     let is = match found {
-        Some(Value::String(text)) => text == wanted,
-        Some(other) => serde_json::from_str::<Value>(wanted).is_ok_and(|wanted| *other == wanted),
+        Some(Value::String(text)) => text == expected,
+        Some(other) => serde_json::from_str::<Value>(expected).is_ok_and(|expected| *other == expected),
         None => return false,
     };
     is == equal

@@ -22,7 +22,7 @@ mod projection;
 mod requests;
 mod workload;
 
-pub use age::{age, human};
+pub use age::{age, human_duration};
 
 /// What a row carries besides its cells.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub fn rows(resource: &Resource, objects: &[Value], now: Timestamp) -> impl Iter
     objects.into_iter().map(move |(index, object)| Row {
         index,
         cells: cells.map_or_else(|| custom::cells(resource, object, now), |cells| cells(object, now)),
-        condition: (kind == POD).then(|| pod::done(object)).flatten(),
+        condition: (kind == POD).then(|| pod::row_condition(object)).flatten(),
     })
 }
 
@@ -96,10 +96,10 @@ pub fn rows(resource: &Resource, objects: &[Value], now: Timestamp) -> impl Iter
 ///
 /// # Errors
 /// When it is no object.
-pub fn read(resource: &Resource, json: &[u8]) -> Result<Value, serde_json::Error> {
+pub fn parse_for_rows(resource: &Resource, json: &[u8]) -> Result<Value, serde_json::Error> {
     match (&*resource.group, &*resource.kind) {
         POD => projection::read(json, pod::FIELDS),
-        _ => managed::read(json),
+        _ => managed::parse_stored(json),
     }
 }
 

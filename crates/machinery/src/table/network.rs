@@ -53,7 +53,7 @@ fn balancers(object: &Value) -> Vec<&str> {
     let mut all: Vec<&str> = list(object, "status.loadBalancer.ingress")
         .iter()
         .map(|i| if text(i, "ip").is_empty() { text(i, "hostname") } else { text(i, "ip") })
-        .filter(|place| !place.is_empty())
+        .filter(|address| !address.is_empty())
         .collect();
     all.sort_unstable();
     all.dedup();

@@ -5,7 +5,7 @@ use coracle_api::{meta, time};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::age::{age, human};
+use super::age::{age, human_duration};
 use super::projection::{Field, whole};
 use super::workload::or_none;
 use crate::view::{at, flag, has, int, list, text};
@@ -63,7 +63,7 @@ pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let total = list(object, "spec.containers").len() + sidecars;
     let restarts = match summary.last_restart {
         Some(last) if summary.restarts > 0 => {
-            format!("{} ({} ago)", summary.restarts, human(now.as_second() - last.as_second()))
+            format!("{} ({} ago)", summary.restarts, human_duration(now.as_second() - last.as_second()))
         }
         _ => summary.restarts.to_string(),
     };
@@ -81,7 +81,7 @@ pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 /// What a row says besides its cells of a pod that has ended: such rows can be hidden.
-pub(super) fn done(object: &Value) -> Option<Value> {
+pub(super) fn row_condition(object: &Value) -> Option<Value> {
     let phase = text(object, "status.phase");
     let message = match phase {
         "Succeeded" => "The pod has completed successfully.",
@@ -111,9 +111,9 @@ fn gates(object: &Value) -> String {
 
 fn summarize(object: &Value) -> Summary {
     let phase = text(object, "status.phase");
-    let told = text(object, "status.reason");
+    let reported = text(object, "status.reason");
     let mut summary = Summary {
-        reason: if told.is_empty() { phase.to_owned() } else { told.to_owned() },
+        reason: if reported.is_empty() { phase.to_owned() } else { reported.to_owned() },
         ready: 0,
         restarts: 0,
         last_restart: None,
@@ -128,7 +128,7 @@ fn summarize(object: &Value) -> Summary {
         main_containers(object, &mut summary);
     }
     if meta::is_deleting(object) {
-        if told == "NodeLost" {
+        if reported == "NodeLost" {
             summary.reason = "Unknown".to_owned();
         } else if !matches!(phase, "Succeeded" | "Failed") {
             summary.reason = "Terminating".to_owned();
@@ -162,7 +162,7 @@ fn init_containers(object: &Value, summary: &mut Summary) -> (bool, (i64, Option
         }
         let waiting = text(status, "state.waiting.reason");
         summary.reason = if !terminated.is_null() {
-            format!("Init:{}", ending(terminated))
+            format!("Init:{}", termination_reason(terminated))
         } else if !waiting.is_empty() && waiting != "PodInitializing" {
             format!("Init:{waiting}")
         } else {
@@ -183,7 +183,7 @@ fn main_containers(object: &Value, summary: &mut Summary) {
         if !waiting.is_empty() {
             summary.reason = waiting.to_owned();
         } else if !terminated.is_null() {
-            summary.reason = ending(terminated);
+            summary.reason = termination_reason(terminated);
             if int(terminated, "exitCode").unwrap_or_default() != 0 {
                 failed = Some(summary.reason.clone());
             }
@@ -204,7 +204,7 @@ fn main_containers(object: &Value, summary: &mut Summary) {
     }
 }
 
-fn ending(terminated: &Value) -> String {
+fn termination_reason(terminated: &Value) -> String {
     let reason = text(terminated, "reason");
     match int(terminated, "signal").unwrap_or_default() {
         _ if !reason.is_empty() => reason.to_owned(),

@@ -34,7 +34,7 @@ fn policy(object: &Value, rules: &str, now: Timestamp) -> Vec<Value> {
 pub(super) fn policy_binding(object: &Value, now: Timestamp) -> Vec<Value> {
     let reference = at(object, "spec.paramRef");
     let parameters = match (text(reference, "namespace"), text(reference, "name")) {
-        (_, "") if has(reference, "selector") => written(at(reference, "selector")),
+        (_, "") if has(reference, "selector") => go_selector(at(reference, "selector")),
         (_, "") => UNSET.to_owned(),
         // Whether the parameter lives in a namespace at all is not known here.
         ("", name) => format!("*/{name}"),
@@ -49,7 +49,7 @@ pub(super) fn policy_binding(object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 /// A label selector as Go writes the struct.
-fn written(selector: &Value) -> String {
+fn go_selector(selector: &Value) -> String {
     let labels: String = entries(selector, "matchLabels")
         .map(|(key, value)| format!("{key}: {},", value.as_str().unwrap_or_default()))
         .collect();

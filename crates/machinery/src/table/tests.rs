@@ -9,7 +9,7 @@ fn now() -> Timestamp {
 
 fn row(group: &str, version: &str, plural: &str, object: Value) -> Value {
     let resource = resource::find(group, version, plural).unwrap();
-    let parsed = read(resource, object.to_string().as_bytes()).unwrap();
+    let parsed = parse_for_rows(resource, object.to_string().as_bytes()).unwrap();
     let table = render(resource, &[object], now(), Include::None);
     assert_eq!(
         render(resource, &[parsed], now(), Include::None),

@@ -5,7 +5,7 @@ use coracle_api::{meta, time};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::age::{age, human, since};
+use super::age::{age, human_duration, since};
 use crate::view::{at, has, int, list, map, text};
 
 /// The text, or `<none>`.
@@ -54,7 +54,7 @@ pub(super) fn pod_template(object: &Value, _now: Timestamp) -> Vec<Value> {
 /// Name, Desired, Current, Ready, Age, Containers, Images, Selector.
 pub(super) fn replica_set(object: &Value, now: Timestamp) -> Vec<Value> {
     let (names, images) = containers(at(object, "spec.template.spec"));
-    let chosen = match meta::kind(object) {
+    let pod_selector = match meta::kind(object) {
         "ReplicationController" => labels(object, "spec.selector"),
         _ => selector(at(object, "spec.selector")),
     };
@@ -66,14 +66,14 @@ pub(super) fn replica_set(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(age(object, now)),
         json!(names),
         json!(images),
-        json!(chosen),
+        json!(pod_selector),
     ]
 }
 
 /// Name, Ready, Up-to-date, Available, Age, Containers, Images, Selector.
 pub(super) fn deployment(object: &Value, now: Timestamp) -> Vec<Value> {
     let (names, images) = containers(at(object, "spec.template.spec"));
-    let chosen = LabelSelector::from_json(at(object, "spec.selector"));
+    let pod_selector = LabelSelector::from_json(at(object, "spec.selector"));
     vec![
         json!(meta::name(object)),
         json!(format!("{}/{}", count(object, "status.readyReplicas"), count(object, "spec.replicas"))),
@@ -82,7 +82,7 @@ pub(super) fn deployment(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(age(object, now)),
         json!(names),
         json!(images),
-        json!(chosen.map_or_else(|_| "<invalid>".to_owned(), |selector| selector.to_string())),
+        json!(pod_selector.map_or_else(|_| "<invalid>".to_owned(), |selector| selector.to_string())),
     ]
 }
 
@@ -140,7 +140,7 @@ fn condition(object: &Value, ty: &str) -> bool {
 pub(super) fn job(object: &Value, now: Timestamp) -> Vec<Value> {
     let done = count(object, "status.succeeded");
     let completions = match (int(object, "spec.completions"), count(object, "spec.parallelism")) {
-        (Some(wanted), _) => format!("{done}/{wanted}"),
+        (Some(desired), _) => format!("{done}/{desired}"),
         (None, parallel) if parallel > 1 => format!("{done}/1 of {parallel}"),
         (None, _) => format!("{done}/1"),
     };
@@ -161,7 +161,7 @@ pub(super) fn job(object: &Value, now: Timestamp) -> Vec<Value> {
     };
     let duration = time::parse(text(object, "status.startTime")).map(|start| {
         let end = time::parse(text(object, "status.completionTime")).unwrap_or(now);
-        human(end.as_second() - start.as_second())
+        human_duration(end.as_second() - start.as_second())
     });
     let (names, images) = containers(at(object, "spec.template.spec"));
     vec![
@@ -213,7 +213,7 @@ pub(super) fn cron_job(object: &Value, now: Timestamp) -> Vec<Value> {
 /// Name, Min Available, Max Unavailable, Allowed Disruptions, Age.
 pub(super) fn disruption_budget(object: &Value, now: Timestamp) -> Vec<Value> {
     let bound = |path: &str| match at(object, path) {
-        Value::String(share) => share.clone(),
+        Value::String(percent) => percent.clone(),
         other if has(object, path) => other.to_string(),
         _ => "N/A".to_owned(),
     };

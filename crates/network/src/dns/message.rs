@@ -29,7 +29,7 @@ pub(crate) enum Transport {
 pub(super) struct Query {
     /// As it was written: an answer repeats its upper and lower case.
     pub(super) name: Name,
-    pub(super) kind: RecordType,
+    pub(super) record_type: RecordType,
     /// Without records yet.
     pub(super) response: Response,
 }
@@ -51,47 +51,48 @@ pub(super) struct Response {
 
 /// What other name servers are asked, for an answer that needs theirs.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub(crate) struct UpstreamQuery {
     message: Vec<u8>,
     response: Response,
     /// Whether `response` has aliases, to which their records belong. Their answer is passed on as it is otherwise.
     is_alias: bool,
-    needs_all: bool,
+    tcp_fallback: bool,
 }
 
 impl Query {
     /// Reads a message. Which are refused, and how, follows CoreDNS.
-    pub(super) fn read(message: &[u8], transport: Transport) -> Result<Self, Rejection> {
+    pub(super) fn parse(message: &[u8], transport: Transport) -> Result<Self, Rejection> {
         let header = Header::read(&mut BinDecoder::new(message)).map_err(|_| Rejection::Ignored)?;
         let Header { metadata, counts } = header;
         if metadata.message_type == MessageType::Response {
             return Err(Rejection::Ignored);
         }
         if metadata.op_code != OpCode::Query {
-            return Err(Rejection::Answered(bare(&metadata, ResponseCode::NotImp)));
+            return Err(Rejection::Answered(header_only(&metadata, ResponseCode::NotImp)));
         }
-        let malformed = || Rejection::Answered(bare(&metadata, ResponseCode::FormErr));
+        let malformed = || Rejection::Answered(header_only(&metadata, ResponseCode::FormErr));
         if counts.queries != 1 || counts.answers > 1 || counts.authorities > 1 || counts.additionals > 2 {
             return Err(malformed());
         }
-        let mut read = Message::from_vec(message).map_err(|_| malformed())?;
-        let question = read.queries.pop().ok_or_else(malformed)?;
-        let (name, kind, class) = (question.name().clone(), question.query_type(), question.query_class());
-        let response = Response::new(&metadata, question, read.edns.as_ref(), transport);
+        let mut parsed = Message::from_vec(message).map_err(|_| malformed())?;
+        let question = parsed.queries.pop().ok_or_else(malformed)?;
+        let (name, record_type, class) =
+            (question.name().clone(), question.query_type(), question.query_class());
+        let response = Response::new(&metadata, question, parsed.edns.as_ref(), transport);
         if class != DNSClass::IN {
             return Err(Rejection::Answered(response.fail(ResponseCode::Refused)));
         }
-        if read.edns.is_some_and(|edns| edns.version() != 0) {
+        if parsed.edns.is_some_and(|edns| edns.version() != 0) {
             return Err(Rejection::Answered(response.fail(ResponseCode::BADVERS)));
         }
-        Ok(Self { name, kind, response })
+        Ok(Self { name, record_type, response })
     }
 }
 
 impl Response {
-    fn new(to: &Metadata, question: QuestionEntry, edns: Option<&Edns>, transport: Transport) -> Self {
-        let mut message = Message::response(to.id, to.op_code);
-        message.metadata = Metadata::response_from_request(to);
+    fn new(request: &Metadata, question: QuestionEntry, edns: Option<&Edns>, transport: Transport) -> Self {
+        let mut message = Message::response(request.id, request.op_code);
+        message.metadata = Metadata::response_from_request(request);
         message.add_query(question);
         let payload = edns.map_or(DATAGRAM_BYTES_MIN, |edns| edns.max_payload().max(DATAGRAM_BYTES_MIN));
         if let Some(edns) = edns {
@@ -125,7 +126,7 @@ impl Response {
     }
 
     /// Adds to what answers the question.
-    pub(super) fn add(&mut self, records: impl IntoIterator<Item = Record>) {
+    pub(super) fn add_answers(&mut self, records: impl IntoIterator<Item = Record>) {
         self.message.metadata.authoritative = true;
         self.message.answers.extend(records);
     }
@@ -137,7 +138,7 @@ impl Response {
     }
 
     /// Adds what the client would ask for next.
-    pub(super) fn add_more(&mut self, records: impl IntoIterator<Item = Record>) {
+    pub(super) fn add_additionals(&mut self, records: impl IntoIterator<Item = Record>) {
         self.message.additionals.extend(records);
     }
 
@@ -167,36 +168,36 @@ impl Response {
         );
         match encoded {
             Ok(header) => {
-                let is_whole = usize::from(header.counts.answers) == answers.len() && !metadata.truncation;
-                if let Some(flags) = bytes.get_mut(2).filter(|_| is_whole) {
+                let is_complete = usize::from(header.counts.answers) == answers.len() && !metadata.truncation;
+                if let Some(flags) = bytes.get_mut(2).filter(|_| is_complete) {
                     *flags &= !TRUNCATED;
                 }
                 bytes
             }
-            Err(_) => bare(metadata, ResponseCode::ServFail),
+            Err(_) => header_only(metadata, ResponseCode::ServFail),
         }
     }
 }
 
-impl Question {
+impl UpstreamQuery {
     /// Asks what a client has asked.
     pub(super) fn forwarded(message: &[u8], response: Response, transport: Transport) -> Self {
         Self {
             message: message.to_owned(),
             response,
             is_alias: false,
-            needs_all: transport == Transport::Tcp,
+            tcp_fallback: transport == Transport::Tcp,
         }
     }
 
     /// Asks what the last of the aliases in `response` leads to.
-    pub(super) fn follow_alias(target: &Name, kind: RecordType, response: Response) -> Self {
+    pub(super) fn follow_alias(target: &Name, record_type: RecordType, response: Response) -> Self {
         let mut message = Message::new(0, MessageType::Query, OpCode::Query);
         message.metadata.recursion_desired = true;
-        message.add_query(QuestionEntry::query(target.clone(), kind));
+        message.add_query(QuestionEntry::query(target.clone(), record_type));
         // A question that is none gets no answer.
         let message = message.to_vec().unwrap_or_default();
-        Self { message, response, is_alias: true, needs_all: true }
+        Self { message, response, is_alias: true, tcp_fallback: true }
     }
 
     /// The message to send, with any transaction id.
@@ -205,24 +206,24 @@ impl Question {
     }
 
     /// Whether an answer from which something is missing has to be asked for again by TCP.
-    pub(crate) fn needs_all(&self) -> bool {
-        self.needs_all
+    pub(crate) fn tcp_fallback(&self) -> bool {
+        self.tcp_fallback
     }
 
     /// The answer to the client once others have given theirs, or none.
-    pub(crate) fn answer(self, theirs: Option<Vec<u8>>) -> Vec<u8> {
+    pub(crate) fn into_response(self, upstream: Option<Vec<u8>>) -> Vec<u8> {
         let Self { mut response, is_alias, .. } = self;
-        let Some(mut theirs) = theirs else { return response.fail(ResponseCode::ServFail) };
+        let Some(mut upstream) = upstream else { return response.fail(ResponseCode::ServFail) };
         if !is_alias {
-            if let Some(id) = theirs.get_mut(..2) {
+            if let Some(id) = upstream.get_mut(..2) {
                 id.copy_from_slice(&response.id().to_be_bytes());
             }
-            return theirs;
+            return upstream;
         }
-        match Message::from_vec(&theirs) {
-            Ok(theirs) => {
-                response.message.metadata.truncation = theirs.metadata.truncation;
-                response.add(theirs.answers);
+        match Message::from_vec(&upstream) {
+            Ok(upstream) => {
+                response.message.metadata.truncation = upstream.metadata.truncation;
+                response.add_answers(upstream.answers);
                 response.encode()
             }
             Err(_) => response.fail(ResponseCode::ServFail),
@@ -236,9 +237,9 @@ impl Question {
 }
 
 /// An answer that is a header only.
-fn bare(to: &Metadata, code: ResponseCode) -> Vec<u8> {
-    let [first, second] = to.id.to_be_bytes();
-    let mut bytes = vec![first, second, 0x80 | u8::from(to.op_code) << 3, code.low()];
+fn header_only(request: &Metadata, code: ResponseCode) -> Vec<u8> {
+    let [first, second] = request.id.to_be_bytes();
+    let mut bytes = vec![first, second, 0x80 | u8::from(request.op_code) << 3, code.low()];
     bytes.resize(12, 0);
     bytes
 }

@@ -16,48 +16,57 @@ const VERSION_TTL_S: u32 = 28_800;
 /// The version of the specification that the names follow.
 const VERSION: &str = "1.1.0";
 /// What secondary servers would go by, if there were any: refresh, retry and expiry, in seconds.
-const SECONDARIES_S: (i32, i32, i32) = (7200, 1800, 86_400);
+const SOA_TIMERS_S: (i32, i32, i32) = (7200, 1800, 86_400);
 /// Labels of the name of a Service or pod within the cluster's domain.
 const SERVICE_LABELS: usize = 3;
 
 /// Whether one of the hosts has an address of a record's type.
-pub(super) fn has_address(kind: RecordType, hosts: &[Host<'_>]) -> bool {
-    hosts.iter().any(|host| is_of(kind, host.address))
+pub(super) fn has_address(record_type: RecordType, hosts: &[Host<'_>]) -> bool {
+    hosts.iter().any(|host| matches_family(record_type, host.address))
 }
 
 impl Response {
     /// Adds what a name of the cluster has of a type.
-    pub(super) fn add_hosts(&mut self, name: &Name, kind: RecordType, hosts: &[Host<'_>], names: &Names) {
-        let is_zone = name.iter().count() == labels(names);
+    pub(super) fn add_hosts(
+        &mut self,
+        name: &Name,
+        record_type: RecordType,
+        hosts: &[Host<'_>],
+        names: &Names,
+    ) {
+        let is_zone = name.iter().count() == domain_label_count(names);
         let is_version = || name.iter().next().is_some_and(|label| label.eq_ignore_ascii_case(VERSION_LABEL));
-        match kind {
-            RecordType::A | RecordType::AAAA => self.add_addresses(name, kind, hosts),
-            RecordType::SRV => self.add_services(name, hosts, names),
-            RecordType::SOA if is_zone => self.add(authority(name, names)),
-            RecordType::NS if is_zone => self.add_server(name, names),
+        match record_type {
+            RecordType::A | RecordType::AAAA => self.add_addresses(name, record_type, hosts),
+            RecordType::SRV => self.add_srv(name, hosts, names),
+            RecordType::SOA if is_zone => self.add_answers(soa_record(name, names)),
+            RecordType::NS if is_zone => self.add_ns(name, names),
             RecordType::TXT if hosts.is_empty() && is_version() => {
                 let text = TXT::try_from(VERSION.to_owned()).ok();
-                self.add(text.map(|text| Record::from_rdata(name.clone(), VERSION_TTL_S, RData::TXT(text))));
+                self.add_answers(
+                    text.map(|text| Record::from_rdata(name.clone(), VERSION_TTL_S, RData::TXT(text))),
+                );
             }
             _ => {}
         }
     }
 
     /// Adds each address once. Which comes first changes from query to query, for clients that take that one.
-    pub(super) fn add_addresses(&mut self, name: &Name, kind: RecordType, hosts: &[Host<'_>]) {
+    pub(super) fn add_addresses(&mut self, name: &Name, record_type: RecordType, hosts: &[Host<'_>]) {
         let mut seen = HashSet::new();
         let addresses = hosts.iter().map(|host| host.address);
-        let mut addresses: Vec<IpAddr> =
-            addresses.filter(|address| is_of(kind, *address) && seen.insert(*address)).collect();
+        let mut addresses: Vec<IpAddr> = addresses
+            .filter(|address| matches_family(record_type, *address) && seen.insert(*address))
+            .collect();
         let first = usize::from(self.id()).checked_rem(addresses.len()).unwrap_or_default();
         addresses.rotate_left(first);
         addresses.truncate(self.records_max());
-        self.add(addresses.into_iter().map(|address| record(name, address.into())));
+        self.add_answers(addresses.into_iter().map(|address| record(name, address.into())));
     }
 
     /// Adds where the hosts have their ports, and their addresses.
-    fn add_services(&mut self, name: &Name, hosts: &[Host<'_>], names: &Names) {
-        let service = name.trim_to(SERVICE_LABELS + labels(names));
+    fn add_srv(&mut self, name: &Name, hosts: &[Host<'_>], names: &Names) {
+        let service = name.trim_to(SERVICE_LABELS + domain_label_count(names));
         let weight = u16::try_from(100 / hosts.len().max(1)).unwrap_or_default().max(1);
         let (mut seen, mut located) = (HashSet::new(), HashSet::new());
         for host in hosts.iter().filter(|host| host.port != 0).take(self.records_max()) {
@@ -67,48 +76,48 @@ impl Response {
             // A name that would be too long is nobody's.
             let Ok(target) = target else { continue };
             if located.insert((label.clone(), host.address)) {
-                self.add_more([record(&target, host.address.into())]);
+                self.add_additionals([record(&target, host.address.into())]);
             }
             if seen.insert((label, host.port)) {
-                self.add([record(name, RData::SRV(SRV::new(0, weight, host.port, target)))]);
+                self.add_answers([record(name, RData::SRV(SRV::new(0, weight, host.port, target)))]);
             }
         }
     }
 
     /// Adds the server that is responsible for the cluster's names: this one.
-    fn add_server(&mut self, zone: &Name, names: &Names) {
-        let Some((text, server)) = names.server().and_then(|text| Some((absolute(&text)?, text))) else {
+    fn add_ns(&mut self, zone: &Name, names: &Names) {
+        let Some((text, server)) = names.server().and_then(|text| Some((fqdn(&text)?, text))) else {
             return;
         };
-        self.add([record(zone, RData::NS(NS(text.clone())))]);
+        self.add_answers([record(zone, RData::NS(NS(text.clone())))]);
         if let Answer::Hosts(hosts) = names.resolve(&server).answer {
             let addresses: HashSet<IpAddr> = hosts.iter().map(|host| host.address).collect();
-            self.add_more(addresses.into_iter().map(|address| record(&text, address.into())));
+            self.add_additionals(addresses.into_iter().map(|address| record(&text, address.into())));
         }
     }
 
     /// Adds the names of an address.
-    pub(super) fn add_pointers(&mut self, name: &Name, targets: &[String]) {
-        let targets = targets.iter().take(self.records_max()).filter_map(|target| absolute(target));
-        self.add(targets.map(|target| record(name, RData::PTR(PTR(target)))).collect::<Vec<_>>());
+    pub(super) fn add_ptr(&mut self, name: &Name, targets: &[String]) {
+        let targets = targets.iter().take(self.records_max()).filter_map(|target| fqdn(target));
+        self.add_answers(targets.map(|target| record(name, RData::PTR(PTR(target)))).collect::<Vec<_>>());
     }
 
     /// Adds a chain of aliases that begins at a name, and tells where it ends. Nothing is added where one of them is
     /// no name.
-    pub(super) fn add_aliases(&mut self, name: &Name, aliases: &[String]) -> Option<Name> {
+    pub(super) fn add_cname_chain(&mut self, name: &Name, aliases: &[String]) -> Option<Name> {
         let (mut chain, mut end) = (Vec::new(), name.clone());
         for alias in aliases {
-            let target = absolute(alias)?;
+            let target = fqdn(alias)?;
             chain.push(record(&end, RData::CNAME(CNAME(target.clone()))));
             end = target;
         }
-        self.add(chain);
+        self.add_answers(chain);
         Some(end)
     }
 
     /// Says for how long clients may keep in mind that a name has no such record.
-    pub(super) fn add_absence(&mut self, name: &Name, names: &Names) {
-        self.add_authorities(authority(&name.trim_to(labels(names)), names));
+    pub(super) fn add_negative_soa(&mut self, name: &Name, names: &Names) {
+        self.add_authorities(soa_record(&name.trim_to(domain_label_count(names)), names));
     }
 }
 
@@ -116,25 +125,25 @@ fn record(name: &Name, data: RData) -> Record {
     Record::from_rdata(name.clone(), TTL_S, data)
 }
 
-fn is_of(kind: RecordType, address: IpAddr) -> bool {
-    kind == if address.is_ipv4() { RecordType::A } else { RecordType::AAAA }
+fn matches_family(record_type: RecordType, address: IpAddr) -> bool {
+    record_type == if address.is_ipv4() { RecordType::A } else { RecordType::AAAA }
 }
 
 /// Labels of the cluster's domain.
-fn labels(names: &Names) -> usize {
+fn domain_label_count(names: &Names) -> usize {
     names.domain().split('.').count()
 }
 
 /// An absolute name, given without its final dot.
-fn absolute(text: &str) -> Option<Name> {
+fn fqdn(text: &str) -> Option<Name> {
     Name::from_ascii(format!("{text}.")).ok()
 }
 
 /// Who is responsible for the cluster's domain.
-fn authority(zone: &Name, names: &Names) -> Option<Record> {
+fn soa_record(zone: &Name, names: &Names) -> Option<Record> {
     let server = zone.prepend_label("dns").and_then(|name| name.prepend_label("ns")).ok()?;
     let mailbox = zone.prepend_label("hostmaster").ok()?;
-    let (refresh, retry, expire) = SECONDARIES_S;
+    let (refresh, retry, expire) = SOA_TIMERS_S;
     let data = SOA::new(server, mailbox, names.serial(), refresh, retry, expire, TTL_S);
     Some(record(zone, RData::SOA(data)))
 }

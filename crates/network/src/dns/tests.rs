@@ -138,23 +138,23 @@ fn others_know_the_rest() {
         ("7.0.in-addr.arpa.", "SOA"),
     ] {
         let message = question(name, kind);
-        let Reply::Ask(question) = send(&message, Transport::Udp) else { panic!("{name}") };
+        let Reply::Forward(question) = send(&message, Transport::Udp) else { panic!("{name}") };
         assert_eq!(question.message(), message.to_vec().unwrap());
-        assert!(!question.needs_all());
-        let failed = Message::from_vec(&question.answer(None)).unwrap();
+        assert!(!question.tcp_fallback());
+        let failed = Message::from_vec(&question.into_response(None)).unwrap();
         assert_eq!(text(&failed), "ServFail");
     }
-    let Reply::Ask(question) = send(&question("example.org.", "A"), Transport::Tcp) else {
+    let Reply::Forward(question) = send(&question("example.org.", "A"), Transport::Tcp) else {
         panic!("outside")
     };
-    assert!(question.needs_all());
-    assert_eq!(question.answer(Some(vec![9, 9, 1, 2])), [0, 0, 1, 2], "with the client's id");
+    assert!(question.tcp_fallback());
+    assert_eq!(question.into_response(Some(vec![9, 9, 1, 2])), [0, 0, 1, 2], "with the client's id");
 }
 
 #[test]
 fn an_alias_has_the_records_of_its_target() {
     let asked = question("out.default.svc.cluster.local.", "A");
-    let Reply::Ask(outside) = send(&asked, Transport::Udp) else { panic!("its target is outside") };
+    let Reply::Forward(outside) = send(&asked, Transport::Udp) else { panic!("its target is outside") };
     let mut theirs = Message::from_vec(outside.message()).unwrap().into_response();
     assert_eq!(theirs.queries[0].to_string(), question("example.org.", "A").queries[0].to_string());
     theirs.add_answer(Record::from_rdata(
@@ -162,7 +162,7 @@ fn an_alias_has_the_records_of_its_target() {
         5,
         ip("192.0.2.1").into(),
     ));
-    let answer = Message::from_vec(&outside.answer(Some(theirs.to_vec().unwrap()))).unwrap();
+    let answer = Message::from_vec(&outside.into_response(Some(theirs.to_vec().unwrap()))).unwrap();
     assert_eq!(text(&answer), "NoError CNAME example.org. example.org. 5 A 192.0.2.1");
 }
 
@@ -243,8 +243,8 @@ fn what_is_no_question_is_refused() {
     // BADVERS has the number of BADSIG.
     assert_eq!(with(&|message| message.edns = Some(newer.clone())), "BADSIG");
     let response = plain.clone().into_response();
-    assert!(matches!(send(&response, Transport::Udp), Reply::Nothing));
-    assert!(matches!(respond(&names(), &[0; 11], Transport::Udp), Reply::Nothing));
+    assert!(matches!(send(&response, Transport::Udp), Reply::Ignore));
+    assert!(matches!(respond(&names(), &[0; 11], Transport::Udp), Reply::Ignore));
 }
 
 /// Bytes of questions are changed, cut off and repeated, always in the same way.
@@ -278,8 +278,8 @@ fn hostile_messages_get_short_answers() {
         let reply = respond(&names, &message, Transport::Udp);
         match reply {
             Reply::Message(answer) => assert!(answer.len() <= 65_507 && answer[..2] == message[..2]),
-            Reply::Ask(question) => drop(question.answer(Some(message))),
-            Reply::Nothing => {}
+            Reply::Forward(question) => drop(question.into_response(Some(message))),
+            Reply::Ignore => {}
         }
     }
 }

@@ -19,11 +19,11 @@ const DNS_PORT: u16 = 53;
 /// Servers that are asked, as resolvers do; further ones are ignored.
 const SERVERS_MAX: usize = 3;
 /// How often each of them is, since a datagram may be lost.
-const ROUNDS_MAX: usize = 2;
+const ATTEMPTS_MAX: usize = 2;
 /// How long one may take before the next is asked.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long all may take together: resolvers ask again after five seconds.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(4500);
 /// Bytes of the header, before the question.
 const HEADER_BYTES: usize = 12;
 
@@ -41,32 +41,32 @@ impl Upstream {
 
     /// The first answer that comes, if one does in time. `needs_all` has one asked for by TCP that was too long for
     /// a datagram.
-    pub(crate) async fn query(&self, question: &[u8], needs_all: bool) -> Option<Vec<u8>> {
-        let mut question = question.to_owned();
-        question.get_mut(..2)?.copy_from_slice(&rand::random::<u16>().to_be_bytes());
+    pub(crate) async fn query(&self, query: &[u8], tcp_fallback: bool) -> Option<Vec<u8>> {
+        let mut query = query.to_owned();
+        query.get_mut(..2)?.copy_from_slice(&rand::random::<u16>().to_be_bytes());
         let servers = self.servers().await;
-        let asked = async {
-            for server in servers.iter().cycle().take(servers.len() * ROUNDS_MAX) {
-                let answer = tokio::time::timeout(SERVER_TIMEOUT, exchange(*server, &question, needs_all));
-                if let Ok(Ok(answer)) = answer.await {
-                    return Some(answer);
+        let attempts = async {
+            for server in servers.iter().cycle().take(servers.len() * ATTEMPTS_MAX) {
+                let response = tokio::time::timeout(SERVER_TIMEOUT, exchange(*server, &query, tcp_fallback));
+                if let Ok(Ok(response)) = response.await {
+                    return Some(response);
                 }
             }
             None
         };
-        tokio::time::timeout(ANSWER_TIMEOUT, asked).await.ok().flatten()
+        tokio::time::timeout(QUERY_TIMEOUT, attempts).await.ok().flatten()
     }
 
     async fn servers(&self) -> Vec<SocketAddr> {
         if !self.servers.is_empty() {
             return self.servers.clone();
         }
-        named_in(&tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default())
+        parse_resolv_conf(&tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default())
     }
 }
 
 /// The servers that a resolv.conf names; without any, the machine itself is one.
-fn named_in(text: &str) -> Vec<SocketAddr> {
+fn parse_resolv_conf(text: &str) -> Vec<SocketAddr> {
     let named = text.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         let address: IpAddr =
@@ -77,16 +77,16 @@ fn named_in(text: &str) -> Vec<SocketAddr> {
     if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, DNS_PORT).into()] } else { servers }
 }
 
-async fn exchange(server: SocketAddr, question: &[u8], needs_all: bool) -> io::Result<Vec<u8>> {
-    let answer = by_datagram(server, question).await?;
-    if !(needs_all && is_truncated(&answer)) {
-        return Ok(answer);
+async fn exchange(server: SocketAddr, query: &[u8], tcp_fallback: bool) -> io::Result<Vec<u8>> {
+    let response = exchange_udp(server, query).await?;
+    if !(tcp_fallback && is_truncated(&response)) {
+        return Ok(response);
     }
     // Part of an answer is better than none.
-    Ok(by_stream(server, question).await.unwrap_or(answer))
+    Ok(exchange_tcp(server, query).await.unwrap_or(response))
 }
 
-async fn by_datagram(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn exchange_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -94,15 +94,15 @@ async fn by_datagram(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>>
     let socket = UdpSocket::bind((any, 0)).await?;
     // From then on it hears nobody else.
     socket.connect(server).await?;
-    socket.send(question).await?;
+    socket.send(query).await?;
     loop {
         // There is no buffer while nothing has come.
         socket.readable().await?;
-        let mut answer = Vec::with_capacity(DATAGRAM_BYTES_MAX);
-        match socket.try_recv_buf(&mut answer) {
-            Ok(_) if answers(&answer, question) => {
-                answer.shrink_to_fit();
-                return Ok(answer);
+        let mut response = Vec::with_capacity(DATAGRAM_BYTES_MAX);
+        match socket.try_recv_buf(&mut response) {
+            Ok(_) if is_response_to(&response, query) => {
+                response.shrink_to_fit();
+                return Ok(response);
             }
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -111,13 +111,13 @@ async fn by_datagram(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>>
     }
 }
 
-async fn by_stream(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
-    stream.write_all(&framed(question)).await?;
+    stream.write_all(&framed(query)).await?;
     let length = stream.read_u16().await?;
-    let mut answer = Vec::new();
-    stream.take(length.into()).read_to_end(&mut answer).await?;
-    if answers(&answer, question) { Ok(answer) } else { Err(io::ErrorKind::InvalidData.into()) }
+    let mut response = Vec::new();
+    stream.take(length.into()).read_to_end(&mut response).await?;
+    if is_response_to(&response, query) { Ok(response) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
 /// A message as streams carry it: behind its length.
@@ -129,26 +129,28 @@ pub(crate) fn framed(message: &[u8]) -> Vec<u8> {
 }
 
 /// Whether a message is the answer to a question: it has its id and repeats it, unless it is an error.
-fn answers(answer: &[u8], question: &[u8]) -> bool {
-    let Some(([id @ .., flags, code], rest)) = answer.split_first_chunk::<4>() else { return false };
-    let is_repeated = match rest {
+fn is_response_to(response: &[u8], query: &[u8]) -> bool {
+    let Some(([id @ .., flags, code], rest)) = response.split_first_chunk::<4>() else { return false };
+    let question_matches = match rest {
         [0, 0, ..] => code & 0xf != 0,
-        _ => asked(answer).zip(asked(question)).is_some_and(|(one, other)| one.eq_ignore_ascii_case(other)),
+        _ => question_section(response)
+            .zip(question_section(query))
+            .is_some_and(|(one, other)| one.eq_ignore_ascii_case(other)),
     };
-    question.starts_with(id) && flags & 0x80 != 0 && is_repeated
+    query.starts_with(id) && flags & 0x80 != 0 && question_matches
 }
 
-fn is_truncated(answer: &[u8]) -> bool {
-    answer.get(2).is_some_and(|flags| flags & 0b10 != 0)
+fn is_truncated(response: &[u8]) -> bool {
+    response.get(2).is_some_and(|flags| flags & 0b10 != 0)
 }
 
 /// The name that a message asks about, with type and class.
-fn asked(message: &[u8]) -> Option<&[u8]> {
-    let mut at = HEADER_BYTES;
-    while *message.get(at)? != 0 {
-        at += 1 + usize::from(*message.get(at)?);
+fn question_section(message: &[u8]) -> Option<&[u8]> {
+    let mut offset = HEADER_BYTES;
+    while *message.get(offset)? != 0 {
+        offset += 1 + usize::from(*message.get(offset)?);
     }
-    message.get(HEADER_BYTES..at + 5)
+    message.get(HEADER_BYTES..offset + 5)
 }
 
 #[cfg(test)]
@@ -159,17 +161,17 @@ mod tests {
     fn the_servers_are_those_of_the_node() {
         let text = "# none\nsearch a\nnameserver 10.1.1.1 # first\nnameserver\tfe80::1\nnameserver fe80::1%eth0\n\
                     options rotate\nnameserver 10.1.1.2\nnameserver 10.1.1.3\n";
-        let named: Vec<String> = named_in(text).iter().map(ToString::to_string).collect();
+        let named: Vec<String> = parse_resolv_conf(text).iter().map(ToString::to_string).collect();
         assert_eq!(named, ["10.1.1.1:53", "[fe80::1]:53", "10.1.1.2:53"]);
-        assert_eq!(named_in("search a\n"), ["127.0.0.1:53".parse().unwrap()]);
+        assert_eq!(parse_resolv_conf("search a\n"), ["127.0.0.1:53".parse().unwrap()]);
     }
 
     #[test]
     fn only_the_answer_to_a_question_is_one() {
         let message = |id: u8, flags: u8, code: u8, rest: &[u8]| [&[0, id, flags, code], rest].concat();
         let asks = |name: &[u8]| [&[0, 1, 0, 0, 0, 0, 0, 0, 1], name, &[0, 0, 1, 0, 1]].concat();
-        let question = message(7, 1, 0, &asks(b"a"));
-        for (answer, expected) in [
+        let query = message(7, 1, 0, &asks(b"a"));
+        for (response, expected) in [
             (message(7, 0x81, 0, &asks(b"A")), true),
             (message(8, 0x81, 0, &asks(b"a")), false),
             (message(7, 0x01, 0, &asks(b"a")), false),
@@ -179,7 +181,7 @@ mod tests {
             (vec![0, 7, 0x81], false),
             (message(7, 0x81, 0, &[0, 1, 0, 0, 0, 0, 0, 0, 200, 1]), false),
         ] {
-            assert_eq!(answers(&answer, &question), expected, "{answer:?}");
+            assert_eq!(is_response_to(&response, &query), expected, "{response:?}");
         }
     }
 }

@@ -24,7 +24,7 @@ const SERVICE_HELD_MAX: u32 = 1024;
 /// and one that has ended is until the next sync.
 const RETRY_WINDOW: Duration = Duration::from_secs(2);
 /// The pause before such a try is a quarter of the time that has passed, and at least this.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(2);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
 
 /// A connection to a port of a Service.
 #[derive(Clone, Copy)]
@@ -36,7 +36,7 @@ pub(super) struct ServiceCall {
 }
 
 /// Picks the endpoints that one connection tries.
-pub(super) struct Picker<'a, F> {
+pub(super) struct EndpointPicker<'a, F> {
     fabric: &'a Fabric,
     call: ServiceCall,
     /// Finds the Service port in a snapshot.
@@ -47,11 +47,11 @@ pub(super) struct Picker<'a, F> {
     trying_since: Option<Instant>,
 }
 
-impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> Picker<'a, F> {
+impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
     /// A client that the port does not admit is no load, and is refused at once.
     pub(super) fn new(fabric: &'a Fabric, route: &PortRoute, call: ServiceCall, find: F) -> Self {
         let activation = route.activation.as_ref().filter(|_| route.admits(call.client));
-        let activation = activation.map(|it| (it.load.count(), Instant::now() + it.timeout));
+        let activation = activation.map(|it| (it.load.track_connection(), Instant::now() + it.timeout));
         Self { fabric, call, find, activation, trying_since: None }
     }
 
@@ -76,16 +76,16 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> Picker<'a, F> {
     }
 
     /// Pauses before another try after `error`, or gives the error back.
-    pub(super) async fn retry(&self, error: Error) -> Result<(), Error> {
+    pub(super) async fn back_off(&self, error: Error) -> Result<(), Error> {
         let (Some((_, deadline)), Some(since)) = (&self.activation, self.trying_since) else {
             return Err(error);
         };
         let is_transient = matches!(error, Error::ConnectionRefused(_) | Error::Unreachable { .. });
         let is_in_time = Instant::now() < (since + RETRY_WINDOW).min(*deadline);
-        let Some(_places) = self.hold().filter(|_| is_transient && is_in_time) else { return Err(error) };
-        let pause = (since.elapsed() / 4).max(RETRY_PAUSE_MIN);
+        let Some(_permits) = self.hold().filter(|_| is_transient && is_in_time) else { return Err(error) };
+        let delay = (since.elapsed() / 4).max(RETRY_DELAY_MIN);
         // Either ends the pause.
-        let _ = self.fabric.within(pause, self.fabric.inner.syncs.subscribe().changed()).await;
+        let _ = self.fabric.timeout(delay, self.fabric.inner.syncs.subscribe().changed()).await;
         Ok(())
     }
 
@@ -101,7 +101,7 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> Picker<'a, F> {
 
     async fn await_endpoint(&self) -> Option<SocketAddr> {
         let (_, deadline) = self.activation.as_ref()?;
-        let _places = self.hold()?;
+        let _permits = self.hold()?;
         let mut syncs = self.fabric.inner.syncs.subscribe();
         loop {
             // After the subscription, so that no sync is missed.
@@ -110,14 +110,14 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> Picker<'a, F> {
             }
             // The Service may be gone, or no longer scale to zero.
             (self.find)(&self.fabric.routes())?.activation.as_ref()?;
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             let synced = self.fabric.inner.stop.run_until_cancelled(syncs.changed());
-            self.fabric.within(left, synced).await.ok()??.ok()?;
+            self.fabric.timeout(remaining, synced).await.ok()??.ok()?;
         }
     }
 
     fn hold(&self) -> Option<(WaiterGuard<'_>, SemaphorePermit<'_>)> {
-        let of_service = self.activation.as_ref()?.0.hold(SERVICE_HELD_MAX)?;
-        Some((of_service, self.fabric.inner.held_connections.try_acquire().ok()?))
+        let waiter = self.activation.as_ref()?.0.hold(SERVICE_HELD_MAX)?;
+        Some((waiter, self.fabric.inner.held_connections.try_acquire().ok()?))
     }
 }

@@ -30,8 +30,8 @@ pub(super) const HELD_MAX: usize = 128;
 
 /// How long somebody waits for a sync to change a verdict, counted from the first verdict.
 #[derive(Debug, Clone, Copy)]
-struct Patience {
-    refused: Duration,
+struct VerdictTimeouts {
+    denied: Duration,
     undecided: Duration,
 }
 
@@ -43,29 +43,29 @@ pub(crate) enum Originator<'a> {
     /// This node, as for probes.
     Node,
     /// A pod of another node, or a client outside of the cluster that came to a port of the host.
-    Elsewhere(IpAddr),
+    Remote(IpAddr),
 }
 
 impl Originator<'_> {
     /// Whether it may reach what the host may.
-    pub(super) fn shares_host(self) -> bool {
-        matches!(self, Self::Pod(pod) if pod.spec.shares_host)
+    pub(super) fn is_host_network(self) -> bool {
+        matches!(self, Self::Pod(pod) if pod.spec.host_network)
     }
 
     /// The client for whom this node speaks.
     pub(super) fn client(self) -> Option<IpAddr> {
         match self {
-            Self::Elsewhere(client) => Some(client),
+            Self::Remote(client) => Some(client),
             Self::Pod(_) | Self::Node => None,
         }
     }
 
     /// The address that pods of this node judge; none for the node itself, which is always let in.
-    fn address(self) -> Option<IpAddr> {
+    fn policy_peer(self) -> Option<IpAddr> {
         match self {
-            Self::Pod(pod) => (!pod.spec.shares_host).then_some(pod.ip),
+            Self::Pod(pod) => (!pod.spec.host_network).then_some(pod.ip),
             Self::Node => None,
-            Self::Elsewhere(address) => Some(address),
+            Self::Remote(address) => Some(address),
         }
     }
 }
@@ -83,7 +83,7 @@ impl Fabric {
         match originator {
             // A Service may lead a pod to itself.
             Originator::Pod(pod) if pod.ip != to.ip() => {
-                self.permit(pod, egress(to, Protocol::Tcp), to).await
+                self.authorize_flow(pod, egress(to, Protocol::Tcp), to).await
             }
             _ => Ok(()),
         }
@@ -99,53 +99,59 @@ impl Fabric {
         originator: Originator<'_>,
         to: SocketAddr,
     ) -> Result<(), Error> {
-        match originator.address() {
-            Some(peer) if peer != pod.ip => self.permit(pod, ingress(peer, to, Protocol::Tcp), to).await,
+        match originator.policy_peer() {
+            Some(peer) if peer != pod.ip => {
+                self.authorize_flow(pod, ingress(peer, to, Protocol::Tcp), to).await
+            }
             _ => Ok(()),
         }
     }
 
-    async fn permit(&self, pod: &Pod, flow: Flow, to: SocketAddr) -> Result<(), Error> {
-        let patience = Patience { refused: REFUSAL_GRACE, undecided: CONNECT_TIMEOUT };
-        match self.last_verdict(|routes| routes.policies.evaluate(&pod.spec, &flow), patience).await {
+    async fn authorize_flow(&self, pod: &Pod, flow: Flow, to: SocketAddr) -> Result<(), Error> {
+        let timeouts = VerdictTimeouts { denied: REFUSAL_GRACE, undecided: CONNECT_TIMEOUT };
+        match self.await_verdict(|routes| routes.policies.evaluate(&pod.spec, &flow), timeouts).await {
             Verdict::Allowed => Ok(()),
-            Verdict::Refused => Err(Error::ConnectionRefused(to)),
+            Verdict::Denied => Err(Error::ConnectionRefused(to)),
             Verdict::Undecided => Err(Error::TimedOut(to)),
         }
     }
 
     /// Waits until it is known what a new pod is held to, but not for long: there may be no API server.
     pub(crate) async fn wait_for_policies(&self, pod: &Pod) {
-        let patience = Patience { refused: Duration::ZERO, undecided: REFUSAL_GRACE };
+        let timeouts = VerdictTimeouts { denied: Duration::ZERO, undecided: REFUSAL_GRACE };
         // Whatever is asked about the pod is decided from then on.
-        self.last_verdict(|routes| routes.evaluate_external_dns(&pod.spec), patience).await;
+        self.await_verdict(|routes| routes.evaluate_external_dns(&pod.spec), timeouts).await;
     }
 
     /// Waits to know whether a pod may ask for names outside of the cluster.
-    pub(super) async fn lets_names_out(&self, pod: &Pod) -> bool {
-        let patience = Patience { refused: Duration::ZERO, undecided: CONNECT_TIMEOUT };
-        self.last_verdict(|routes| routes.evaluate_external_dns(&pod.spec), patience).await
+    pub(super) async fn allows_external_dns(&self, pod: &Pod) -> bool {
+        let timeouts = VerdictTimeouts { denied: Duration::ZERO, undecided: CONNECT_TIMEOUT };
+        self.await_verdict(|routes| routes.evaluate_external_dns(&pod.spec), timeouts).await
             == Verdict::Allowed
     }
 
     /// Judges by the policies in force, and by those of each sync that comes while there is patience.
-    async fn last_verdict(&self, judge: impl Fn(&Routes) -> Verdict, patience: Patience) -> Verdict {
-        let judge = || judge(&self.inner.routes.load());
-        if judge() == Verdict::Allowed {
+    async fn await_verdict(
+        &self,
+        evaluate: impl Fn(&Routes) -> Verdict,
+        timeouts: VerdictTimeouts,
+    ) -> Verdict {
+        let evaluate = || evaluate(&self.inner.routes.load());
+        if evaluate() == Verdict::Allowed {
             return Verdict::Allowed;
         }
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut syncs = self.inner.syncs.subscribe();
         loop {
             // After the subscription, so that no sync is missed.
-            let verdict = judge();
+            let verdict = evaluate();
             let limit = match verdict {
                 Verdict::Allowed => return verdict,
-                Verdict::Refused => patience.refused,
-                Verdict::Undecided => patience.undecided,
+                Verdict::Denied => timeouts.denied,
+                Verdict::Undecided => timeouts.undecided,
             };
-            let left = limit.saturating_sub(begun.elapsed());
-            if left.is_zero() || !matches!(self.within(left, syncs.changed()).await, Ok(Ok(()))) {
+            let remaining = limit.saturating_sub(started_at.elapsed());
+            if remaining.is_zero() || !matches!(self.timeout(remaining, syncs.changed()).await, Ok(Ok(()))) {
                 return verdict;
             }
         }
@@ -155,13 +161,18 @@ impl Fabric {
     ///
     /// # Errors
     /// [`Error::ConnectionRefused`], where a policy says so.
-    pub(crate) fn lets_datagram_out(&self, pod: &Pod, port: u16, to: SocketAddr) -> Result<bool, Error> {
+    pub(crate) fn authorize_datagram_egress(
+        &self,
+        pod: &Pod,
+        port: u16,
+        to: SocketAddr,
+    ) -> Result<bool, Error> {
         if pod.ip == to.ip() {
             return Ok(true);
         }
-        match self.judge_datagram(pod, &egress(to, Protocol::Udp), (port, to)) {
+        match self.evaluate_datagram(pod, &egress(to, Protocol::Udp), (port, to)) {
             Verdict::Allowed => Ok(true),
-            Verdict::Refused => Err(Error::ConnectionRefused(to)),
+            Verdict::Denied => Err(Error::ConnectionRefused(to)),
             Verdict::Undecided => Ok(false),
         }
     }
@@ -178,10 +189,10 @@ impl Fabric {
         datagram: Datagram,
         to: SocketAddr,
     ) -> Result<(), Error> {
-        if let Some(peer) = originator.address().filter(|peer| *peer != pod.ip) {
+        if let Some(peer) = originator.policy_peer().filter(|peer| *peer != pod.ip) {
             let flow = ingress(peer, to, Protocol::Udp);
-            if self.judge_datagram(pod, &flow, (to.port(), datagram.from)) != Verdict::Allowed {
-                self.hold(pod, flow, datagram, to);
+            if self.evaluate_datagram(pod, &flow, (to.port(), datagram.from)) != Verdict::Allowed {
+                self.hold_datagram(pod, flow, datagram, to);
                 return Ok(());
             }
         }
@@ -189,32 +200,32 @@ impl Fabric {
     }
 
     /// Keeps a datagram until a sync lets it in.
-    fn hold(&self, pod: &Arc<Pod>, flow: Flow, datagram: Datagram, to: SocketAddr) {
-        let Ok(place) = Arc::clone(&self.inner.held).try_acquire_owned() else { return };
+    fn hold_datagram(&self, pod: &Arc<Pod>, flow: Flow, datagram: Datagram, to: SocketAddr) {
+        let Ok(permit) = Arc::clone(&self.inner.held_datagrams).try_acquire_owned() else { return };
         let (fabric, pod) = (self.clone(), Arc::clone(pod));
         self.inner.runtime.spawn(async move {
-            if fabric.permit(&pod, flow, to).await.is_ok() {
-                pod.conntrack.begin((to.port(), datagram.from), Instant::now());
+            if fabric.authorize_flow(&pod, flow, to).await.is_ok() {
+                pod.conntrack.insert((to.port(), datagram.from), Instant::now());
                 // Its receiver may have gone.
                 let _ = datagram_socket::deliver(&pod, datagram, to);
             }
-            drop(place);
+            drop(permit);
         });
     }
 
     /// Judges a datagram between a port of the pod and its peer. Answers to what passed do.
-    fn judge_datagram(&self, pod: &Pod, flow: &Flow, ends: (u16, SocketAddr)) -> Verdict {
+    fn evaluate_datagram(&self, pod: &Pod, flow: &Flow, flow_key: (u16, SocketAddr)) -> Verdict {
         let routes = self.inner.routes.load();
         if !routes.policies.may_restrict(&pod.spec) {
             return Verdict::Allowed;
         }
         let now = Instant::now();
-        if pod.conntrack.refresh(ends, now) {
+        if pod.conntrack.refresh(flow_key, now) {
             return Verdict::Allowed;
         }
         let verdict = routes.policies.evaluate(&pod.spec, flow);
         if verdict == Verdict::Allowed {
-            pod.conntrack.begin(ends, now);
+            pod.conntrack.insert(flow_key, now);
         }
         verdict
     }

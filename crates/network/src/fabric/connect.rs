@@ -11,28 +11,28 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::activation::{Picker, ServiceCall};
-use super::{BacklogPlace, CONNECT_TIMEOUT, Fabric, Originator};
+use super::activation::{EndpointPicker, ServiceCall};
+use super::{BacklogPermit, CONNECT_TIMEOUT, Fabric, Originator};
 use crate::error::Error;
 use crate::load::ConnectionGuard;
 use crate::pipe;
 use crate::pod::Pod;
 use crate::ports::PortLease;
 use crate::routes::{NodeRoute, Routes};
-use crate::service::{Origin, Policy, PortRoute};
+use crate::service::{Origin, PortRoute, TrafficPolicy};
 use crate::stream::{Io, Stream};
 use crate::tunnel::{Header, splice};
 
 /// Where a connection from the host network leads.
 pub(crate) enum InboundTarget {
     /// To a pod of this node, which gets the socket itself.
-    Pod { place: BacklogPlace, to: SocketAddr, from: SocketAddr },
+    Pod { permit: BacklogPermit, to: SocketAddr, from: SocketAddr },
     /// To another node, or back to the host: somebody has to carry the bytes.
-    Elsewhere(Stream),
+    Proxied(Stream),
 }
 
 /// Where a port of the node leads that a pod connects to.
-enum BehindNode {
+enum NodeTarget {
     NodePort(Arc<PortRoute>),
     HostPort(SocketAddr),
 }
@@ -45,9 +45,9 @@ impl Fabric {
         lease: Option<PortLease<Box<Stream>>>,
     ) -> Result<Stream, Error> {
         let to = SocketAddr::new(to.ip().to_canonical(), to.port());
-        let behind = self.behind_node(pod, to);
-        let own = behind.is_none() && !self.is_neighbour(pod, to, false) && pod.owns(to.ip());
-        let to = if own { SocketAddr::new(Pod::own_address(to.ip()), to.port()) } else { to };
+        let node_target = self.resolve_node_target(pod, to);
+        let own = node_target.is_none() && !self.is_colocated_node(pod, to, false) && pod.owns(to.ip());
+        let to = if own { SocketAddr::new(Pod::loopback_if_unspecified(to.ip()), to.port()) } else { to };
         let source = if own { to.ip() } else { pod.ip };
         let lease = match lease {
             Some(_) if pod.ports.is_closed() => return Err(Error::Detached),
@@ -56,17 +56,18 @@ impl Fabric {
         };
         let from = SocketAddr::new(source, lease.port());
         let originator = Originator::Pod(pod);
-        let (io, load) = match behind {
-            Some(BehindNode::NodePort(route)) => {
+        let (io, load) = match node_target {
+            Some(NodeTarget::NodePort(route)) => {
                 let call = ServiceCall { origin: Origin::Internal, client: pod.ip, to };
-                let picker = Picker::new(self, &route, call, |routes| routes.node_ports.get(&to.port()));
-                self.reach_service(picker, originator, from).await?
+                let picker =
+                    EndpointPicker::new(self, &route, call, |routes| routes.node_ports.get(&to.port()));
+                self.connect_service(picker, originator, from).await?
             }
-            Some(BehindNode::HostPort(target)) => {
-                (self.reach(&self.routes(), originator, from, target).await?, None)
+            Some(NodeTarget::HostPort(target)) => {
+                (self.connect_address(&self.routes(), originator, from, target).await?, None)
             }
             None if !own => self.open(originator, from, to).await?,
-            None if pod.spec.shares_host && !pod.listens(to, false) => {
+            None if pod.spec.host_network && !pod.listens(to, false) => {
                 (self.connect_host(to, to).await?, None)
             }
             None => (Io::Pipe(self.deliver(pod, to, from).await?), None),
@@ -75,26 +76,26 @@ impl Fabric {
     }
 
     /// Whether a pod means another node of this machine by an address among those of loopback.
-    pub(crate) fn is_neighbour(&self, pod: &Pod, to: SocketAddr, is_udp: bool) -> bool {
-        let is_apart = to.ip().is_loopback() && to.ip() != IpAddr::V4(Ipv4Addr::LOCALHOST);
-        is_apart
-            && !pod.spec.shares_host
+    pub(crate) fn is_colocated_node(&self, pod: &Pod, to: SocketAddr, is_udp: bool) -> bool {
+        let is_other_loopback = to.ip().is_loopback() && to.ip() != IpAddr::V4(Ipv4Addr::LOCALHOST);
+        is_other_loopback
+            && !pod.spec.host_network
             && !pod.listens(to, is_udp)
-            && self.neighbour(&self.routes(), to.ip()).is_some()
+            && self.colocated_node(&self.routes(), to.ip()).is_some()
     }
 
     /// The other node of this machine that has an address among those of loopback. It lets connections through
     /// to pods that share its network or have host ports, and to nothing else that listens there.
-    fn neighbour<'a>(&self, routes: &'a Routes, address: IpAddr) -> Option<&'a Arc<NodeRoute>> {
-        let node = if address.is_loopback() { routes.node_at(address) } else { None };
+    fn colocated_node<'a>(&self, routes: &'a Routes, address: IpAddr) -> Option<&'a Arc<NodeRoute>> {
+        let node = if address.is_loopback() { routes.node_by_ip(address) } else { None };
         node.filter(|node| node.name != self.inner.config.node_name)
     }
 
     /// Whether a pod meets its node at an address. Nodes of one machine have loopback addresses, where the
     /// pod's own listeners come first.
-    fn is_node(&self, pod: &Pod, to: SocketAddr, is_udp: bool) -> bool {
-        let may_be = to.ip().is_loopback() || to.ip() == self.inner.config.node_ip;
-        may_be && !pod.spec.shares_host && !pod.listens(to, is_udp)
+    fn is_node_address(&self, pod: &Pod, to: SocketAddr, is_udp: bool) -> bool {
+        let is_candidate = to.ip().is_loopback() || to.ip() == self.inner.config.node_ip;
+        is_candidate && !pod.spec.host_network && !pod.listens(to, is_udp)
     }
 
     /// The Service port for datagrams behind a node port that a pod sends to.
@@ -104,94 +105,98 @@ impl Fabric {
         routes: &'a Routes,
         to: SocketAddr,
     ) -> Option<&'a Arc<PortRoute>> {
-        routes.datagram_node_ports.get(&to.port()).filter(|_| self.is_node(pod, to, true))
+        routes.datagram_node_ports.get(&to.port()).filter(|_| self.is_node_address(pod, to, true))
     }
 
     /// Where a host port for datagrams leads that a pod sends to.
     pub(crate) fn datagram_host_port(&self, pod: &Pod, to: SocketAddr) -> Option<SocketAddr> {
-        if self.is_node(pod, to, true) { self.behind_host_port(to, true) } else { None }
+        if self.is_node_address(pod, to, true) { self.resolve_host_port(to, true) } else { None }
     }
 
     /// Where a node port or host port leads that a pod connects to.
-    fn behind_node(&self, pod: &Pod, to: SocketAddr) -> Option<BehindNode> {
-        if !self.is_node(pod, to, false) {
+    fn resolve_node_target(&self, pod: &Pod, to: SocketAddr) -> Option<NodeTarget> {
+        if !self.is_node_address(pod, to, false) {
             return None;
         }
         if let Some(route) = self.routes().node_ports.get(&to.port()) {
-            return Some(BehindNode::NodePort(Arc::clone(route)));
+            return Some(NodeTarget::NodePort(Arc::clone(route)));
         }
-        self.behind_host_port(to, false).map(BehindNode::HostPort)
+        self.resolve_host_port(to, false).map(NodeTarget::HostPort)
     }
 
     /// Where a port of a node leads that a pod in its network listens at, or that is some pod's host port. At
     /// localhost a pod has no neighbours: those are ordinary ports that its own containers may be about to open.
-    fn behind_host_port(&self, to: SocketAddr, is_udp: bool) -> Option<SocketAddr> {
+    fn resolve_host_port(&self, to: SocketAddr, is_udp: bool) -> Option<SocketAddr> {
         let localhost: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         if localhost.contains(&to.ip()) {
             return None;
         }
-        if self.sharing_pod(to, is_udp).is_some() {
+        if self.host_network_pod(to, is_udp).is_some() {
             return Some(to);
         }
         let node_ip = self.inner.config.node_ip;
         let pods = self.inner.pods.read();
         pods.by_sandbox.values().find_map(|pod| {
             let mut ports = pod.spec.host_ports.iter().filter(|port| port.is_udp == is_udp);
-            let found = ports.find(|port| port.port == to.port() && port.listens_at(node_ip) == to.ip())?;
+            let found = ports.find(|port| port.port == to.port() && port.bind_address(node_ip) == to.ip())?;
             Some(SocketAddr::new(pod.ip, found.pod_port))
         })
     }
 
     /// Where a connection leads that came from the host network to a node port, or to a load balancer.
-    pub(crate) async fn behind_node_port(
+    pub(crate) async fn route_node_port(
         &self,
         to: SocketAddr,
         client: SocketAddr,
     ) -> Result<(InboundTarget, Option<ConnectionGuard>), Error> {
         let node = self.inner.config.node_ip;
-        let route =
-            self.routes().at_host(Protocol::Tcp, node, to).cloned().ok_or(Error::ConnectionRefused(to))?;
+        let route = self
+            .routes()
+            .service_at_host(Protocol::Tcp, node, to)
+            .cloned()
+            .ok_or(Error::ConnectionRefused(to))?;
         let call = ServiceCall { origin: Origin::External, client: client.ip(), to };
-        let mut picker = Picker::new(self, &route, call, |routes| routes.at_host(Protocol::Tcp, node, to));
+        let mut picker =
+            EndpointPicker::new(self, &route, call, |routes| routes.service_at_host(Protocol::Tcp, node, to));
         loop {
             let target = picker.pick().await?;
-            match self.lead_inward(route.external_policy, client, target).await {
-                Ok(inward) => return Ok((inward, picker.into_load())),
-                Err(error) => picker.retry(error).await?,
+            match self.route_inbound(route.external_policy, client, target).await {
+                Ok(inbound) => return Ok((inbound, picker.into_load())),
+                Err(error) => picker.back_off(error).await?,
             }
         }
     }
 
     /// Leads a connection of the host network to an endpoint.
-    async fn lead_inward(
+    async fn route_inbound(
         &self,
-        policy: Policy,
+        policy: TrafficPolicy,
         client: SocketAddr,
         target: SocketAddr,
     ) -> Result<InboundTarget, Error> {
         let routes = self.routes();
         let from = match policy {
-            Policy::Local => client,
-            Policy::Cluster => self.node_source(),
+            TrafficPolicy::Local => client,
+            TrafficPolicy::Cluster => self.node_source(),
         };
-        let originator = Originator::Elsewhere(client.ip());
-        if let Some((pod, to)) = self.admitted_pod(&routes, originator, target).await? {
-            return Ok(InboundTarget::Pod { place: self.reserve(&pod, to).await?, to, from });
+        let originator = Originator::Remote(client.ip());
+        if let Some((pod, to)) = self.authorize_destination(&routes, originator, target).await? {
+            return Ok(InboundTarget::Pod { permit: self.reserve_backlog(&pod, to).await?, to, from });
         }
-        let io = self.leave(&routes, originator, from, target).await?;
-        Ok(InboundTarget::Elsewhere(Stream::new(io, from, target, None)))
+        let io = self.connect_remote(&routes, originator, from, target).await?;
+        Ok(InboundTarget::Proxied(Stream::new(io, from, target, None)))
     }
 
     /// Where a connection leads that came to a host port from the host network.
-    pub(crate) async fn admit_to_pod(
+    pub(crate) async fn route_host_port(
         &self,
         pod: IpAddr,
         to: SocketAddr,
         from: SocketAddr,
     ) -> Result<InboundTarget, Error> {
         let pod = self.local_pod(pod).ok_or(Error::ConnectionRefused(to))?;
-        self.authorize_ingress(&pod, Originator::Elsewhere(from.ip()), to).await?;
-        Ok(InboundTarget::Pod { place: self.reserve(&pod, to).await?, to, from })
+        self.authorize_ingress(&pod, Originator::Remote(from.ip()), to).await?;
+        Ok(InboundTarget::Pod { permit: self.reserve_backlog(&pod, to).await?, to, from })
     }
 
     /// Connects to a Service or an address. With the connection comes what counts it, where it is load.
@@ -202,10 +207,10 @@ impl Fabric {
         to: SocketAddr,
     ) -> BoxFuture<'a, Result<(Io, Option<ConnectionGuard>), Error>> {
         // Compiled here, not in each crate that awaits it.
-        Box::pin(self.reach_service_or_address(originator, from, to))
+        Box::pin(self.connect_service_or_address(originator, from, to))
     }
 
-    async fn reach_service_or_address(
+    async fn connect_service_or_address(
         &self,
         originator: Originator<'_>,
         from: SocketAddr,
@@ -218,57 +223,57 @@ impl Fabric {
             }
             Some(route) => {
                 let call = ServiceCall { origin: Origin::Internal, client: from.ip(), to };
-                Picker::new(self, route, call, |routes| routes.service(&to))
+                EndpointPicker::new(self, route, call, |routes| routes.service(&to))
             }
             None if routes.is_service_ip(&to.ip()) => return Err(Error::ConnectionRefused(to)),
-            None => return Ok((self.reach(&routes, originator, from, to).await?, None)),
+            None => return Ok((self.connect_address(&routes, originator, from, to).await?, None)),
         };
         // A connection that is held must not keep a snapshot alive.
         drop(routes);
-        self.reach_service(picker, originator, from).await
+        self.connect_service(picker, originator, from).await
     }
 
     /// Connects to an endpoint of a Service.
-    async fn reach_service(
+    async fn connect_service(
         &self,
-        mut picker: Picker<'_, impl Fn(&Routes) -> Option<&Arc<PortRoute>>>,
+        mut picker: EndpointPicker<'_, impl Fn(&Routes) -> Option<&Arc<PortRoute>>>,
         originator: Originator<'_>,
         from: SocketAddr,
     ) -> Result<(Io, Option<ConnectionGuard>), Error> {
         loop {
             let target = picker.pick().await?;
-            match self.reach(&self.routes(), originator, from, target).await {
+            match self.connect_address(&self.routes(), originator, from, target).await {
                 Ok(io) => return Ok((io, picker.into_load())),
-                Err(error) => picker.retry(error).await?,
+                Err(error) => picker.back_off(error).await?,
             }
         }
     }
 
     /// Connects to an address that is no Service's, if the policies of both sides let it.
-    async fn reach(
+    async fn connect_address(
         &self,
         routes: &Routes,
         originator: Originator<'_>,
         from: SocketAddr,
         to: SocketAddr,
     ) -> Result<Io, Error> {
-        match self.admitted_pod(routes, originator, to).await? {
+        match self.authorize_destination(routes, originator, to).await? {
             Some((pod, to)) => Ok(Io::Pipe(self.deliver(&pod, to, from).await?)),
-            None => self.leave(routes, originator, from, to).await,
+            None => self.connect_remote(routes, originator, from, to).await,
         }
     }
 
     /// The pod of this node that has an address, and where it listens, if the policies of both sides allow the
     /// connection. None where the address is elsewhere, to which the speaker may connect then.
-    async fn admitted_pod(
+    async fn authorize_destination(
         &self,
         routes: &Routes,
         originator: Originator<'_>,
         to: SocketAddr,
     ) -> Result<Option<(Arc<Pod>, SocketAddr)>, Error> {
         // This is the node itself, for which no policy holds.
-        if let Some(sharing) = self.sharing_pod(to, false) {
-            return Ok(Some(sharing));
+        if let Some(host_network) = self.host_network_pod(to, false) {
+            return Ok(Some(host_network));
         }
         self.authorize_egress(originator, to).await?;
         if routes.host_route(&to).is_some() {
@@ -280,7 +285,7 @@ impl Fabric {
     }
 
     /// Connects to an address that no pod of this node has.
-    async fn leave(
+    async fn connect_remote(
         &self,
         routes: &Routes,
         originator: Originator<'_>,
@@ -297,28 +302,28 @@ impl Fabric {
             {
                 return Err(Error::AccessDenied {
                     to,
-                    why: "the node does not list this port in --expose-host-ports",
+                    reason: "the node does not list this port in --expose-host-ports",
                 });
             }
             return self.connect_host((Ipv4Addr::LOCALHOST, to.port()).into(), to).await;
         }
-        let missing = || Error::Unreachable { to, why: "no pod has this address".to_owned() };
-        if self.own_range_has(to.ip()) {
+        let missing = || Error::Unreachable { to, reason: "no pod has this address".to_owned() };
+        if self.pod_cidr_contains(to.ip()) {
             return Err(missing());
         }
         let config = &self.inner.config;
-        let neighbour = self.neighbour(routes, to.ip()).filter(|_| !originator.shares_host());
-        match routes.node_of(&to.ip()).or(neighbour) {
+        let colocated = self.colocated_node(routes, to.ip()).filter(|_| !originator.is_host_network());
+        match routes.node_by_pod_ip(&to.ip()).or(colocated) {
             Some(node) if node.name == config.node_name => Err(missing()),
             Some(node) => {
                 // Policies know a pod in this node's network by the node's address.
                 let client =
-                    if originator.shares_host() { Some(config.node_ip) } else { originator.client() };
+                    if originator.is_host_network() { Some(config.node_ip) } else { originator.client() };
                 let header = Header { source: from, destination: to, client };
                 self.connect_node(Arc::clone(node), header).await
             }
             None => {
-                if !originator.shares_host() {
+                if !originator.is_host_network() {
                     config.egress.check(to, &config.cluster_ranges)?;
                 }
                 self.connect_host(to, to).await
@@ -330,22 +335,27 @@ impl Fabric {
     /// to other nodes of this machine needs no tunnel.
     pub(crate) fn send_to_node(&self, routes: &Routes, header: Header, bytes: &Bytes, as_host: bool) -> bool {
         let to = header.destination.ip();
-        let neighbour = self.neighbour(routes, to).filter(|_| !as_host);
-        let node = routes.node_of(&to).or(neighbour);
+        let colocated = self.colocated_node(routes, to).filter(|_| !as_host);
+        let node = routes.node_by_pod_ip(&to).or(colocated);
         let node = node.filter(|node| node.name != self.inner.config.node_name);
         let (Some(node), Some(tunnels)) = (node, &self.inner.tunnels) else { return false };
-        tunnels.send(node, (header, bytes.clone()), &self.inner.runtime);
+        tunnels.send_datagram(node, (header, bytes.clone()), &self.inner.runtime);
         true
     }
 
     /// Whether a datagram may leave the cluster, `as_host` or as a guest's.
-    pub(crate) fn check_outside(&self, routes: &Routes, to: SocketAddr, as_host: bool) -> Result<(), Error> {
-        if self.own_range_has(to.ip()) || routes.is_service_ip(&to.ip()) {
+    pub(crate) fn check_cluster_egress(
+        &self,
+        routes: &Routes,
+        to: SocketAddr,
+        as_host: bool,
+    ) -> Result<(), Error> {
+        if self.pod_cidr_contains(to.ip()) || routes.is_service_ip(&to.ip()) {
             return Err(Error::ConnectionRefused(to));
         }
-        if let Some(node) = routes.node_of(&to.ip()) {
-            let why = format!("this node has no tunnel to node {}", node.name);
-            return Err(Error::Unreachable { to, why });
+        if let Some(node) = routes.node_by_pod_ip(&to.ip()) {
+            let reason = format!("this node has no tunnel to node {}", node.name);
+            return Err(Error::Unreachable { to, reason });
         }
         if as_host {
             return Ok(());
@@ -354,35 +364,35 @@ impl Fabric {
     }
 
     /// Where the host has what a pod that shares its network binds at an address.
-    pub(crate) fn shared_address(&self, address: IpAddr) -> IpAddr {
+    pub(crate) fn host_bind_address(&self, address: IpAddr) -> IpAddr {
         if address.is_loopback() { address } else { self.inner.config.node_ip }
     }
 
     /// The pod that listens at an address of the node, which it shares, and where.
-    pub(crate) fn sharing_pod(&self, to: SocketAddr, is_udp: bool) -> Option<(Arc<Pod>, SocketAddr)> {
+    pub(crate) fn host_network_pod(&self, to: SocketAddr, is_udp: bool) -> Option<(Arc<Pod>, SocketAddr)> {
         let config = &self.inner.config;
-        if !config.shares_host || to.ip() != config.node_ip {
+        if !config.allow_host_network || to.ip() != config.node_ip {
             return None;
         }
         let pods = self.inner.pods.read();
-        let mut sharing = pods.by_sandbox.values().filter(|pod| pod.spec.shares_host);
-        let pod = sharing.find(|pod| pod.listens(SocketAddr::new(pod.ip, to.port()), is_udp))?;
+        let mut host_network = pods.by_sandbox.values().filter(|pod| pod.spec.host_network);
+        let pod = host_network.find(|pod| pod.listens(SocketAddr::new(pod.ip, to.port()), is_udp))?;
         Some((Arc::clone(pod), SocketAddr::new(pod.ip, to.port())))
     }
 
     /// Where something ends that another node sends: behind this node's own address are the pods that share its
     /// network, and host ports. Not those for datagrams, whose answers would come from another address.
-    pub(crate) fn behind_own_address(&self, to: SocketAddr, is_udp: bool) -> SocketAddr {
-        if let Some((_, at)) = self.sharing_pod(to, is_udp) {
+    pub(crate) fn translate_destination(&self, to: SocketAddr, is_udp: bool) -> SocketAddr {
+        if let Some((_, at)) = self.host_network_pod(to, is_udp) {
             return at;
         }
-        let may_be = !is_udp && self.local_pod(to.ip()).is_none();
-        if may_be { self.behind_host_port(to, is_udp).unwrap_or(to) } else { to }
+        let is_candidate = !is_udp && self.local_pod(to.ip()).is_none();
+        if is_candidate { self.resolve_host_port(to, is_udp).unwrap_or(to) } else { to }
     }
 
-    fn own_range_has(&self, address: IpAddr) -> bool {
+    fn pod_cidr_contains(&self, address: IpAddr) -> bool {
         let pods = self.inner.pods.read();
-        pods.addresses.as_ref().is_some_and(|addresses| addresses.cidr().contains(&address))
+        pods.allocator.as_ref().is_some_and(|addresses| addresses.cidr().contains(&address))
     }
 
     /// Connects to the master at `host`, or to that of the uplink: the node may reach no other.
@@ -399,7 +409,7 @@ impl Fabric {
         let dial = async move { tokio::time::timeout(CONNECT_TIMEOUT, uplink.open_api()).await };
         let dialled = AbortOnDropHandle::new(self.inner.runtime.spawn(dial)).await;
         let dialled = dialled.map_err(|_| Error::NoRuntime)?.map_err(|_| Error::TimedOut(to))?;
-        let mut server = dialled.map_err(|error| Error::Unreachable { to, why: error.to_string() })?;
+        let mut server = dialled.map_err(|error| Error::Unreachable { to, reason: error.to_string() })?;
         let (near, far) = pipe::pair();
         self.inner.runtime.spawn(async move {
             let mut guest = Stream::new(Io::Pipe(far), to, from, None);
@@ -419,7 +429,7 @@ impl Fabric {
                 match error.kind() {
                     std::io::ErrorKind::ConnectionRefused => Error::ConnectionRefused(to),
                     std::io::ErrorKind::TimedOut => Error::TimedOut(to),
-                    _ => Error::Unreachable { to, why: error.to_string() },
+                    _ => Error::Unreachable { to, reason: error.to_string() },
                 }
             })?;
         // Without it small writes wait for acknowledgements; nothing else depends on it.
@@ -431,21 +441,21 @@ impl Fabric {
     async fn connect_node(&self, node: Arc<NodeRoute>, header: Header) -> Result<Io, Error> {
         let Header { source: from, destination: to, .. } = header;
         let Some(tunnels) = self.inner.tunnels.clone() else {
-            return Err(Error::Unreachable { to, why: "this node has no tunnel".to_owned() });
+            return Err(Error::Unreachable { to, reason: "this node has no tunnel".to_owned() });
         };
         let (near, far) = pipe::pair();
-        let (answer, opened) = oneshot::channel();
+        let (reply, opened) = oneshot::channel();
         self.inner.runtime.spawn(async move {
             let connected = tokio::time::timeout(CONNECT_TIMEOUT, tunnels.connect(&node, header));
             match connected.await.unwrap_or(Err(Error::TimedOut(to))) {
                 Ok(tunnel) => {
-                    if answer.send(Ok(())).is_ok() {
+                    if reply.send(Ok(())).is_ok() {
                         splice(Stream::new(Io::Pipe(far), to, from, None), tunnel).await;
                     }
                 }
                 Err(error) => {
                     // A caller that has gone needs no answer.
-                    let _ = answer.send(Err(error));
+                    let _ = reply.send(Err(error));
                 }
             }
         });

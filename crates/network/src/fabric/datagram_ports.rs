@@ -13,7 +13,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio_util::sync::DropGuard;
 
-use super::datagram_socket::{DatagramSocket, ERROR_PAUSE, host_socket};
+use super::datagram_socket::{DatagramSocket, ERROR_BACKOFF, bind_host_socket};
 use super::node_ports::ForwardTarget;
 use super::{Fabric, Inner};
 use crate::conntrack::UDP_FLOW_TIMEOUT;
@@ -26,24 +26,24 @@ const QUEUE_MAX: usize = 128;
 const CLIENTS_MAX: usize = 1024;
 
 /// Opens a port of the host; it is closed when the guard is dropped.
-pub(crate) fn listen(fabric: &Fabric, address: SocketAddr, inside: ForwardTarget) -> io::Result<DropGuard> {
-    let socket = host_socket(fabric, address)?;
+pub(crate) fn listen(fabric: &Fabric, address: SocketAddr, target: ForwardTarget) -> io::Result<DropGuard> {
+    let socket = bind_host_socket(fabric, address)?;
     let stop = fabric.inner.stop.child_token();
     let (stopped, inner) = (stop.clone(), Arc::downgrade(&fabric.inner));
     fabric.runtime().spawn(async move {
-        stopped.run_until_cancelled_owned(serve(inner, socket, inside)).await;
+        stopped.run_until_cancelled_owned(serve(inner, socket, target)).await;
     });
     Ok(stop.drop_guard())
 }
 
 /// Hears every client. Their conversations end with this task.
-async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, inside: ForwardTarget) {
+async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, target: ForwardTarget) {
     let mut clients: HashMap<SocketAddr, Sender<Bytes>> = HashMap::new();
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
             // The host's word that an answer found nobody, which the next may.
-            tokio::time::sleep(ERROR_PAUSE).await;
+            tokio::time::sleep(ERROR_BACKOFF).await;
             continue;
         };
         if clients.get(&client).is_none_or(Sender::is_closed) {
@@ -53,10 +53,11 @@ async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, inside: ForwardTarge
             }
             let Some(inner) = fabric.upgrade() else { return };
             let fabric = Fabric { inner };
-            let Ok(near) = fabric.node_socket() else { continue };
-            let (sender, asked) = mpsc::channel(QUEUE_MAX);
-            let talk = Conversation { fabric, inside, near, far: Arc::clone(&socket), client };
-            tokio::spawn(talk.run(asked));
+            let Ok(pod_socket) = fabric.node_socket() else { continue };
+            let (sender, incoming) = mpsc::channel(QUEUE_MAX);
+            let session =
+                UdpSession { fabric, target, pod_socket, client_socket: Arc::clone(&socket), client };
+            tokio::spawn(session.run(incoming));
             clients.insert(client, sender);
         }
         if let Some(queue) = clients.get(&client) {
@@ -67,35 +68,35 @@ async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, inside: ForwardTarge
 }
 
 /// What a client and a pod have to say to each other.
-struct Conversation {
+struct UdpSession {
     fabric: Fabric,
-    inside: ForwardTarget,
+    target: ForwardTarget,
     /// The node's socket, towards the pod.
-    near: DatagramSocket,
+    pod_socket: DatagramSocket,
     /// The host's socket, towards the client.
-    far: Arc<UdpSocket>,
+    client_socket: Arc<UdpSocket>,
     client: SocketAddr,
 }
 
-impl Conversation {
+impl UdpSession {
     /// Goes on until both are silent for long or the port closes.
-    async fn run(mut self, mut asked: Receiver<Bytes>) {
+    async fn run(mut self, mut incoming: Receiver<Bytes>) {
         let mut pod = None;
         loop {
             tokio::select! {
-                bytes = asked.recv() => {
+                bytes = incoming.recv() => {
                     let Some(bytes) = bytes else { return };
-                    pod = self.partner(pod);
+                    pod = self.pick_endpoint(pod);
                     if let Some(to) = pod {
                         // What finds nobody is lost.
-                        let _ = self.near.forward(bytes, to, Some(self.client.ip()));
+                        let _ = self.pod_socket.forward(bytes, to, Some(self.client.ip()));
                     }
                 }
-                answer = self.near.receive() => {
-                    let Ok(answer) = answer else { return };
-                    if Some(answer.from) == pod {
+                reply = self.pod_socket.receive() => {
+                    let Ok(reply) = reply else { return };
+                    if Some(reply.from) == pod {
                         // As above.
-                        let _ = self.far.send_to(&answer.bytes, self.client).await;
+                        let _ = self.client_socket.send_to(&reply.bytes, self.client).await;
                     }
                 }
                 () = tokio::time::sleep(UDP_FLOW_TIMEOUT) => return,
@@ -104,14 +105,14 @@ impl Conversation {
     }
 
     /// The pod that the client talks to: the same as `before` for as long as it is there.
-    fn partner(&self, before: Option<SocketAddr>) -> Option<SocketAddr> {
-        let at = match self.inside {
+    fn pick_endpoint(&self, previous: Option<SocketAddr>) -> Option<SocketAddr> {
+        let at = match self.target {
             ForwardTarget::Pod(_, to) => return Some(to),
             ForwardTarget::Service(at) => at,
         };
         let routes = self.fabric.routes();
-        let route = routes.at_host(Protocol::Udp, self.fabric.inner.config.node_ip, at)?;
-        let known = before.filter(|pod| route.is_endpoint_usable(Origin::External, self.client.ip(), *pod));
+        let route = routes.service_at_host(Protocol::Udp, self.fabric.inner.config.node_ip, at)?;
+        let known = previous.filter(|pod| route.is_endpoint_usable(Origin::External, self.client.ip(), *pod));
         known.or_else(|| route.pick(Origin::External, self.client.ip(), Instant::now()))
     }
 }

@@ -36,7 +36,7 @@ const QUEUE_MAX: usize = 128;
 /// not talked to for longest is forgotten.
 const PEERS_MAX: usize = 256;
 /// After an error nothing is received for so long, lest one that stays keeps a thread busy.
-pub(crate) const ERROR_PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 
 /// A bound socket of a pod. Dropping it frees its port.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub struct DatagramSocket {
     /// By the address that the guest knows: which endpoint of a Service has the conversation, and since
     /// when it rests.
     services: HashMap<SocketAddr, (SocketAddr, Instant)>,
-    outside: Option<Outside>,
+    host: Option<HostSocket>,
     traffic: Option<Arc<Traffic>>,
 }
 
@@ -61,14 +61,14 @@ impl DatagramSocket {
         traffic: Option<Arc<Traffic>>,
     ) -> Result<Self, Error> {
         let queue = lease.listen(QUEUE_MAX)?;
-        let outside = if pod.spec.shares_host {
-            let address = SocketAddr::new(fabric.shared_address(lease.address()), lease.port());
-            let why = |error: io::Error| Error::HostPort { address, why: error.to_string() };
-            Some(Outside::open(&fabric, address, None).map_err(why)?)
+        let host = if pod.spec.host_network {
+            let address = SocketAddr::new(fabric.host_bind_address(lease.address()), lease.port());
+            let reason = |error: io::Error| Error::HostPort { address, reason: error.to_string() };
+            Some(HostSocket::open(&fabric, address, None).map_err(reason)?)
         } else {
             None
         };
-        Ok(Self { fabric, pod, lease, queue, services: HashMap::new(), outside, traffic })
+        Ok(Self { fabric, pod, lease, queue, services: HashMap::new(), host, traffic })
     }
 
     /// The bound address, with the port that was chosen.
@@ -96,40 +96,42 @@ impl DatagramSocket {
         }
         let to = SocketAddr::new(to.ip().to_canonical(), to.port());
         let routes = self.fabric.routes();
-        let behind_node = self.fabric.datagram_node_port(&self.pod, &routes, to);
-        let host_port = match behind_node {
+        let node_port = self.fabric.datagram_node_port(&self.pod, &routes, to);
+        let host_port = match node_port {
             Some(_) => None,
             None => self.fabric.datagram_host_port(&self.pod, to),
         };
-        let is_apart =
-            behind_node.is_some() || host_port.is_some() || self.fabric.is_neighbour(&self.pod, to, true);
-        if !is_apart && self.pod.owns(to.ip()) {
-            let address = Pod::own_address(to.ip());
+        let is_for_node =
+            node_port.is_some() || host_port.is_some() || self.fabric.is_colocated_node(&self.pod, to, true);
+        if !is_for_node && self.pod.owns(to.ip()) {
+            let address = Pod::loopback_if_unspecified(to.ip());
             let from = SocketAddr::new(address, self.lease.port());
             let to = SocketAddr::new(address, to.port());
-            if self.pod.spec.shares_host && !self.pod.listens(to, true) {
-                return self.send_outside(bytes, to);
+            if self.pod.spec.host_network && !self.pod.listens(to, true) {
+                return self.send_via_host(bytes, to);
             }
             return deliver(&self.pod, Datagram { from, bytes }, to);
         }
-        let target = match behind_node.or_else(|| routes.datagram_service(&to)) {
-            Some(route) if route.is_name_server => return self.query(&bytes, to),
+        let target = match node_port.or_else(|| routes.datagram_service(&to)) {
+            Some(route) if route.is_name_server => return self.query_dns(&bytes, to),
             Some(route) => {
-                let (now, client) = (Instant::now(), self.address());
-                let known = self.services.get(&to).filter(|(endpoint, since)| {
-                    now.duration_since(*since) < UDP_FLOW_TIMEOUT
+                let (now, client) = (Instant::now(), self.source_ip());
+                let known = self.services.get(&to).filter(|(endpoint, last_used)| {
+                    now.duration_since(*last_used) < UDP_FLOW_TIMEOUT
                         && route.is_endpoint_usable(Origin::Internal, client, *endpoint)
                 });
                 let endpoint = match known {
                     Some((endpoint, _)) => *endpoint,
                     None => route.pick(Origin::Internal, client, now).ok_or(Error::ConnectionRefused(to))?,
                 };
-                remember(&mut self.services, to, (endpoint, now), |(_, since)| *since);
+                insert_lru(&mut self.services, to, (endpoint, now), |(_, last_used)| *last_used);
                 endpoint
             }
             None => {
                 if let Some(endpoint) = host_port {
-                    remember(&mut self.services, to, (endpoint, Instant::now()), |(_, since)| *since);
+                    insert_lru(&mut self.services, to, (endpoint, Instant::now()), |(_, last_used)| {
+                        *last_used
+                    });
                 }
                 host_port.unwrap_or(to)
             }
@@ -138,19 +140,19 @@ impl DatagramSocket {
     }
 
     /// Has the node's own name server answer.
-    fn query(&self, message: &[u8], server: SocketAddr) -> Result<(), Error> {
+    fn query_dns(&self, message: &[u8], server: SocketAddr) -> Result<(), Error> {
         let (address, port) = (self.lease.address(), self.lease.port());
-        if self.fabric.lets_datagram_out(&self.pod, port, server)?
+        if self.fabric.authorize_datagram_egress(&self.pod, port, server)?
             && let Some(queue) = self.pod.datagram_ports.listener(address, port)
         {
-            self.fabric.answer_datagram(&self.pod, message, server, queue);
+            self.fabric.serve_dns_datagram(&self.pod, message, server, queue);
         }
         Ok(())
     }
 
     /// The address that others see.
-    fn address(&self) -> IpAddr {
-        if self.pod.spec.shares_host { self.fabric.shared_address(self.pod.ip) } else { self.pod.ip }
+    fn source_ip(&self) -> IpAddr {
+        if self.pod.spec.host_network { self.fabric.host_bind_address(self.pod.ip) } else { self.pod.ip }
     }
 
     /// Sends to an address that is neither the pod's own nor a Service's; `client` is for whom the node does.
@@ -160,59 +162,59 @@ impl DatagramSocket {
         target: SocketAddr,
         client: Option<IpAddr>,
     ) -> Result<(), Error> {
-        let from = SocketAddr::new(self.address(), self.lease.port());
-        let sharing = self.fabric.sharing_pod(target, true);
-        if let Some((pod, target)) = sharing {
+        let from = SocketAddr::new(self.source_ip(), self.lease.port());
+        let host_network = self.fabric.host_network_pod(target, true);
+        if let Some((pod, target)) = host_network {
             return deliver(&pod, Datagram { from, bytes }, target);
         }
-        if !self.fabric.lets_datagram_out(&self.pod, from.port(), target)? {
+        if !self.fabric.authorize_datagram_egress(&self.pod, from.port(), target)? {
             return Ok(());
         }
         match self.fabric.local_pod(target.ip()) {
             Some(pod) => {
-                let originator = client.map_or(Originator::Pod(&self.pod), Originator::Elsewhere);
+                let originator = client.map_or(Originator::Pod(&self.pod), Originator::Remote);
                 self.fabric.deliver_datagram(&pod, originator, Datagram { from, bytes }, target)
             }
             None => {
                 let routes = self.fabric.routes();
                 let header = Header { source: from, destination: target, client };
-                let as_host = self.pod.spec.shares_host;
+                let as_host = self.pod.spec.host_network;
                 if self.fabric.send_to_node(&routes, header, &bytes, as_host) {
                     return Ok(());
                 }
-                self.fabric.check_outside(&routes, target, as_host)?;
-                self.send_outside(bytes, target)
+                self.fabric.check_cluster_egress(&routes, target, as_host)?;
+                self.send_via_host(bytes, target)
             }
         }
     }
 
-    fn send_outside(&mut self, bytes: Bytes, to: SocketAddr) -> Result<(), Error> {
-        let is_of_family = |outside: &&mut Outside| outside.is_ipv4 == to.is_ipv4();
-        let outside = match self.outside.as_mut().filter(is_of_family) {
-            Some(outside) => outside,
+    fn send_via_host(&mut self, bytes: Bytes, to: SocketAddr) -> Result<(), Error> {
+        let same_family = |host: &&mut HostSocket| host.is_ipv4 == to.is_ipv4();
+        let host = match self.host.as_mut().filter(same_family) {
+            Some(host) => host,
             // Another socket in its place would give up the port of the host.
-            None if self.pod.spec.shares_host => {
-                let why = "the socket is bound to an address of the other family".to_owned();
-                return Err(Error::Unreachable { to, why });
+            None if self.pod.spec.host_network => {
+                let reason = "the socket is bound to an address of the other family".to_owned();
+                return Err(Error::Unreachable { to, reason });
             }
             None => {
                 let any: IpAddr = match to.is_ipv4() {
                     true => Ipv4Addr::UNSPECIFIED.into(),
                     false => Ipv6Addr::UNSPECIFIED.into(),
                 };
-                let opened = Outside::open(&self.fabric, (any, 0).into(), Some(Arc::default()));
-                self.outside
-                    .insert(opened.map_err(|error| Error::Unreachable { to, why: error.to_string() })?)
+                let opened = HostSocket::open(&self.fabric, (any, 0).into(), Some(Arc::default()));
+                self.host
+                    .insert(opened.map_err(|error| Error::Unreachable { to, reason: error.to_string() })?)
             }
         };
-        if let Some(peers) = &outside.peers {
-            remember(&mut peers.lock(), to, Instant::now(), |since| *since);
+        if let Some(peers) = &host.peers {
+            insert_lru(&mut peers.lock(), to, Instant::now(), |last_used| *last_used);
         }
         // Not by tokio, for which a new socket is not ready yet: the first datagram would be lost.
-        match sendto(&*outside.socket, &bytes, SendFlags::empty(), &to) {
+        match sendto(&*host.socket, &bytes, SendFlags::empty(), &to) {
             // A full buffer loses datagrams, as on any host.
             Ok(_) | Err(Errno::AGAIN) => Ok(()),
-            Err(error) => Err(Error::Unreachable { to, why: error.to_string() }),
+            Err(error) => Err(Error::Unreachable { to, reason: error.to_string() }),
         }
     }
 
@@ -226,8 +228,8 @@ impl DatagramSocket {
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Datagram, Error>> {
-        let outside = self.outside.as_mut().map(|outside| outside.received.poll_recv(cx));
-        let datagram = match outside {
+        let host = self.host.as_mut().map(|host| host.received.poll_recv(cx));
+        let datagram = match host {
             Some(Poll::Ready(Some(datagram))) => datagram,
             _ => ready!(self.queue.poll_recv(cx)).ok_or(Error::Detached)?,
         };
@@ -254,14 +256,19 @@ pub(crate) fn deliver(pod: &Pod, datagram: Datagram, to: SocketAddr) -> Result<(
 }
 
 /// Keeps the peers that were talked to last.
-fn remember<T>(peers: &mut HashMap<SocketAddr, T>, peer: SocketAddr, what: T, since: impl Fn(&T) -> Instant) {
+fn insert_lru<T>(
+    peers: &mut HashMap<SocketAddr, T>,
+    peer: SocketAddr,
+    value: T,
+    last_used: impl Fn(&T) -> Instant,
+) {
     if peers.len() >= PEERS_MAX
         && !peers.contains_key(&peer)
-        && let Some(oldest) = peers.iter().min_by_key(|(_, what)| since(what)).map(|(peer, _)| *peer)
+        && let Some(oldest) = peers.iter().min_by_key(|(_, value)| last_used(value)).map(|(peer, _)| *peer)
     {
         peers.remove(&oldest);
     }
-    peers.insert(peer, what);
+    peers.insert(peer, value);
 }
 
 /// Who was sent something, and when last.
@@ -269,7 +276,7 @@ type Peers = Arc<Mutex<HashMap<SocketAddr, Instant>>>;
 
 /// A socket of the host's.
 #[derive(Debug)]
-struct Outside {
+struct HostSocket {
     socket: Arc<UdpSocket>,
     is_ipv4: bool,
     /// Those who may answer; everybody may send where there are none.
@@ -278,9 +285,9 @@ struct Outside {
     _receiving: AbortOnDropHandle<()>,
 }
 
-impl Outside {
+impl HostSocket {
     fn open(fabric: &Fabric, address: SocketAddr, peers: Option<Peers>) -> io::Result<Self> {
-        let socket = host_socket(fabric, address)?;
+        let socket = bind_host_socket(fabric, address)?;
         let (sender, received) = mpsc::channel(QUEUE_MAX);
         let receiving = fabric.runtime().spawn(receive(Arc::clone(&socket), peers.clone(), sender));
         Ok(Self {
@@ -294,7 +301,7 @@ impl Outside {
 }
 
 /// Binds a socket of the host's.
-pub(crate) fn host_socket(fabric: &Fabric, address: SocketAddr) -> io::Result<Arc<UdpSocket>> {
+pub(crate) fn bind_host_socket(fabric: &Fabric, address: SocketAddr) -> io::Result<Arc<UdpSocket>> {
     let socket = std::net::UdpSocket::bind(address)?;
     socket.set_nonblocking(true)?;
     let _runtime = fabric.runtime().enter();
@@ -313,7 +320,7 @@ async fn receive(socket: Arc<UdpSocket>, peers: Option<Peers>, sender: Sender<Da
             // From a stranger.
             Ok(_) => {}
             // The host's word that a datagram found nobody, which the next may.
-            Err(_) => tokio::time::sleep(ERROR_PAUSE).await,
+            Err(_) => tokio::time::sleep(ERROR_BACKOFF).await,
         }
     }
 }
@@ -334,7 +341,7 @@ mod tests {
             "the pod's own loopback"
         );
         // Past the rule that keeps guests from the host's loopback.
-        socket.send_outside("question".into(), to).unwrap();
+        socket.send_via_host("question".into(), to).unwrap();
         let mut buffer = [0; 100];
         let (length, from) = friend.recv_from(&mut buffer).unwrap();
         assert_eq!(&buffer[..length], b"question");
@@ -349,7 +356,7 @@ mod tests {
         let (mut peers, begun) = (HashMap::new(), Instant::now());
         for port in 1..=1000_u16 {
             let at = begun + Duration::from_secs(port.into());
-            remember(&mut peers, (Ipv4Addr::LOCALHOST, port).into(), at, |since| *since);
+            insert_lru(&mut peers, (Ipv4Addr::LOCALHOST, port).into(), at, |last_used| *last_used);
         }
         assert_eq!(peers.len(), PEERS_MAX);
         assert!(peers.keys().all(|peer| usize::from(peer.port()) > 1000 - PEERS_MAX));

@@ -22,13 +22,13 @@ const JOIN_GRACE: Duration = Duration::from_secs(8);
 
 /// Serves one stream that a peer opened.
 pub(super) async fn receive(fabric: Weak<Inner>, peer: Arc<Identity>, mut stream: LinkStream) {
-    let begun = async {
+    let read_header = async {
         match stream.read_u8().await? {
             DATAGRAMS => Ok(None),
-            version => Header::read_after(version, &mut stream).await.map(Some),
+            version => Header::read_after_version(version, &mut stream).await.map(Some),
         }
     };
-    let header = match tokio::time::timeout(HANDSHAKE_TIMEOUT, begun).await {
+    let header = match tokio::time::timeout(HANDSHAKE_TIMEOUT, read_header).await {
         Ok(Ok(Some(header))) => header,
         Ok(Ok(None)) => return receive_datagrams(fabric, &peer, stream).await,
         _ => return debug!(peer = peer.name, "a stream without a header"),
@@ -61,12 +61,13 @@ async fn receive_datagrams(fabric: Weak<Inner>, peer: &Identity, mut stream: Lin
     while let Ok((header, bytes)) = read_datagram(&mut stream).await {
         let Some(inner) = fabric.upgrade() else { return };
         let fabric = Fabric { inner };
-        let at = fabric.behind_own_address(header.destination, true);
-        let arrived = receiver(&fabric, peer, &Header { destination: at, ..header }).and_then(|pod| {
-            let datagram = Datagram { from: header.source, bytes };
-            fabric.deliver_datagram(&pod, Originator::Elsewhere(header.originator()), datagram, at)
-        });
-        if let Err(error) = arrived {
+        let at = fabric.translate_destination(header.destination, true);
+        let delivered =
+            destination_pod(&fabric, peer, &Header { destination: at, ..header }).and_then(|pod| {
+                let datagram = Datagram { from: header.source, bytes };
+                fabric.deliver_datagram(&pod, Originator::Remote(header.originator()), datagram, at)
+            });
+        if let Err(error) = delivered {
             debug!(peer = peer.name, %error, "a datagram is lost");
         }
     }
@@ -82,32 +83,33 @@ async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<St
         })
         .await;
     }
-    let at = fabric.behind_own_address(to, false);
-    let pod = receiver(fabric, peer, &Header { destination: at, ..*header })?;
-    fabric.authorize_ingress(&pod, Originator::Elsewhere(header.originator()), at).await?;
+    let at = fabric.translate_destination(to, false);
+    let pod = destination_pod(fabric, peer, &Header { destination: at, ..*header })?;
+    fabric.authorize_ingress(&pod, Originator::Remote(header.originator()), at).await?;
     let end = fabric.deliver(&pod, at, source).await?;
     Ok(Stream::new(Io::Pipe(end), source, to, None))
 }
 
 /// The pod of this node that something is for, which must come from the peer's.
-fn receiver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<Arc<Pod>, Error> {
+fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<Arc<Pod>, Error> {
     let Header { source, destination: to, client } = *header;
     let routes = fabric.routes();
     if !peer.is_in(&routes) {
-        return Err(Error::AccessDenied { to, why: "the peer is no node of this cluster" });
+        return Err(Error::AccessDenied { to, reason: "the peer is no node of this cluster" });
     }
-    let is_others = |address: IpAddr| {
-        let owner = routes.node_of(&address);
+    let is_spoofed = |address: IpAddr| {
+        let owner = routes.node_by_pod_ip(&address);
         owner.is_some_and(|owner| owner.name != peer.name) || fabric.local_pod(address).is_some()
     };
     // What comes from there a guest takes for its own pod's.
-    let is_inside = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].contains(&source.ip());
-    if is_inside || is_others(source.ip()) || client.is_some_and(is_others) {
-        return Err(Error::AccessDenied { to, why: "the source is not the peer's" });
+    let is_localhost =
+        [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].contains(&source.ip());
+    if is_localhost || is_spoofed(source.ip()) || client.is_some_and(is_spoofed) {
+        return Err(Error::AccessDenied { to, reason: "the source is not the peer's" });
     }
     fabric
         .local_pod(to.ip())
-        .ok_or_else(|| Error::Unreachable { to, why: "no pod has this address".to_owned() })
+        .ok_or_else(|| Error::Unreachable { to, reason: "no pod has this address".to_owned() })
 }
 
 #[cfg(test)]
@@ -145,11 +147,11 @@ mod tests {
                 destination: SocketAddr::new(pod.ip(), 80),
                 client: client.map(|client| client.parse().unwrap()),
             };
-            let found = receiver(&fabric, &peer("node-b", "b0-1"), &header);
+            let found = destination_pod(&fabric, &peer("node-b", "b0-1"), &header);
             assert_eq!(found.is_ok(), is_believed, "{source} {client:?}");
             for revoked in [peer("deleted", "b0-1"), peer("node-b", "a7-1")] {
                 let header = Header { source: "192.0.2.7:1".parse().unwrap(), ..header };
-                assert!(receiver(&fabric, &revoked, &header).is_err());
+                assert!(destination_pod(&fabric, &revoked, &header).is_err());
             }
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Fabric;
-use crate::egress::{HOST_ADDRESS, HOST_NAME, out_of_bounds};
+use crate::egress::{HOST_ADDRESS, HOST_NAME, forbidden_reason};
 use crate::error::Error;
 use crate::names::{Answer, Resolution};
 use crate::pod::Pod;
@@ -52,7 +52,7 @@ impl Fabric {
         let routes = self.routes();
         let candidates = match &pod.spec.resolver {
             Some(resolver) => resolver.candidates(name),
-            None => Resolver::of_namespace(&pod.spec.namespace, routes.names.domain()).candidates(name),
+            None => Resolver::for_namespace(&pod.spec.namespace, routes.names.domain()).candidates(name),
         };
         for candidate in candidates {
             if let Some(addresses) = self.resolve(Some(pod), &routes, candidate).await {
@@ -83,17 +83,17 @@ impl Fabric {
                 let addresses = hosts.iter().map(|host| host.address).filter(|address| seen.insert(*address));
                 Some(addresses.collect()).filter(|addresses: &Vec<IpAddr>| !addresses.is_empty())
             }
-            Answer::Missing => None,
-            Answer::Outside => self.lookup_outside(pod, aliases.pop().unwrap_or(name)).await,
+            Answer::NxDomain => None,
+            Answer::External => self.lookup_external(pod, aliases.pop().unwrap_or(name)).await,
         }
     }
 
-    async fn lookup_outside(&self, pod: Option<&Pod>, name: String) -> Option<Vec<IpAddr>> {
+    async fn lookup_external(&self, pod: Option<&Pod>, name: String) -> Option<Vec<IpAddr>> {
         if !self.inner.config.egress.resolves_names() {
             return None;
         }
         if let Some(pod) = pod
-            && !self.lets_names_out(pod).await
+            && !self.allows_external_dns(pod).await
         {
             return None;
         }
@@ -104,7 +104,7 @@ impl Fabric {
         };
         let found = AbortOnDropHandle::new(self.inner.runtime.spawn(lookup)).await.ok()??;
         let usable: Vec<IpAddr> =
-            found.into_iter().filter(|address| out_of_bounds(*address).is_none()).collect();
+            found.into_iter().filter(|address| forbidden_reason(*address).is_none()).collect();
         (!usable.is_empty()).then_some(usable)
     }
 }

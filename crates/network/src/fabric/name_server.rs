@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Fabric, Inner, Originator};
 use crate::datagram::Datagram;
-use crate::dns::{self, Question, Reply, Transport, framed};
+use crate::dns::{self, Reply, Transport, UpstreamQuery, framed};
 use crate::error::Error;
 use crate::pipe;
 use crate::pod::{self, Pod};
@@ -22,29 +22,29 @@ use crate::stream::{Io, Stream};
 
 /// Questions of all pods that others are asked at a time. Each takes a socket of the host, of which many systems give a
 /// process a thousand, and at most 64 KiB for its answer. The next ones are refused.
-pub(super) const QUESTIONS_MAX: usize = 256;
+pub(super) const UPSTREAM_QUERIES_MAX: usize = 256;
 /// How long a connection may rest, and a client may take for a message.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Fabric {
     /// Answers a datagram that a pod has sent to the name server. The answer may be lost as any other.
-    pub(super) fn answer_datagram(
+    pub(super) fn serve_dns_datagram(
         &self,
         pod: &Pod,
         message: &[u8],
         server: SocketAddr,
         client: Queue<Datagram>,
     ) {
-        let send = move |answer: Vec<u8>| {
+        let send = move |response: Vec<u8>| {
             // A full queue loses it, and the client may have gone.
-            let _ = client.try_send(Datagram { from: server, bytes: answer.into() });
+            let _ = client.try_send(Datagram { from: server, bytes: response.into() });
         };
         match dns::respond(&self.routes().names, message, Transport::Udp) {
-            Reply::Message(answer) => send(answer),
-            Reply::Nothing => {}
-            Reply::Ask(question) => {
-                let (fabric, places) = (self.clone(), Arc::clone(&pod.questions));
-                self.inner.runtime.spawn(async move { send(fabric.ask_others(question, &places).await) });
+            Reply::Message(response) => send(response),
+            Reply::Ignore => {}
+            Reply::Forward(query) => {
+                let (fabric, permits) = (self.clone(), Arc::clone(&pod.dns_permits));
+                self.inner.runtime.spawn(async move { send(fabric.query_upstream(query, &permits).await) });
             }
         }
     }
@@ -57,13 +57,13 @@ impl Fabric {
         to: SocketAddr,
     ) -> Result<Io, Error> {
         self.authorize_egress(originator, to).await?;
-        let places = match originator {
-            Originator::Pod(pod) => Arc::clone(&pod.questions),
-            Originator::Node | Originator::Elsewhere(_) => Arc::new(Semaphore::new(pod::QUESTIONS_MAX)),
+        let permits = match originator {
+            Originator::Pod(pod) => Arc::clone(&pod.dns_permits),
+            Originator::Node | Originator::Remote(_) => Arc::new(Semaphore::new(pod::DNS_CONCURRENCY_MAX)),
         };
-        let place = Arc::clone(&places).try_acquire_owned().map_err(|_| Error::ConnectionRefused(to))?;
+        let permit = Arc::clone(&permits).try_acquire_owned().map_err(|_| Error::ConnectionRefused(to))?;
         let (near, far) = pipe::pair();
-        let client = Client { stream: Stream::new(Io::Pipe(far), to, from, None), places, _place: place };
+        let client = Client { stream: Stream::new(Io::Pipe(far), to, from, None), permits, _permit: permit };
         let (stop, fabric) = (self.inner.stop.clone(), Arc::downgrade(&self.inner));
         self.inner.runtime.spawn(async move {
             stop.run_until_cancelled_owned(client.serve(fabric)).await;
@@ -72,15 +72,17 @@ impl Fabric {
     }
 
     /// Has the node's own name servers answer, as far as that is allowed and there is room.
-    async fn ask_others(&self, question: Question, places: &Arc<Semaphore>) -> Vec<u8> {
+    async fn query_upstream(&self, query: UpstreamQuery, permits: &Arc<Semaphore>) -> Vec<u8> {
         if !self.inner.config.egress.resolves_names() {
-            return question.answer(None);
+            return query.into_response(None);
         }
-        let (Ok(_place), Ok(_own)) = (self.inner.questions.try_acquire(), places.try_acquire()) else {
-            return question.refuse();
+        let (Ok(_node_permit), Ok(_pod_permit)) =
+            (self.inner.upstream_queries.try_acquire(), permits.try_acquire())
+        else {
+            return query.refuse();
         };
-        let answer = self.inner.upstream.query(question.message(), question.needs_all()).await;
-        question.answer(answer)
+        let response = self.inner.upstream.query(query.message(), query.tcp_fallback()).await;
+        query.into_response(response)
     }
 }
 
@@ -88,8 +90,8 @@ impl Fabric {
 struct Client {
     stream: Stream,
     /// For what it has others asked.
-    places: Arc<Semaphore>,
-    _place: OwnedSemaphorePermit,
+    permits: Arc<Semaphore>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Client {
@@ -100,13 +102,13 @@ impl Client {
             tokio::task::coop::consume_budget().await;
             let Some(inner) = fabric.upgrade() else { return };
             let fabric = Fabric { inner };
-            let answer = match dns::respond(&fabric.routes().names, &message, Transport::Tcp) {
-                Reply::Message(answer) => answer,
-                Reply::Ask(question) => fabric.ask_others(question, &self.places).await,
-                Reply::Nothing => continue,
+            let response = match dns::respond(&fabric.routes().names, &message, Transport::Tcp) {
+                Reply::Message(response) => response,
+                Reply::Forward(query) => fabric.query_upstream(query, &self.permits).await,
+                Reply::Ignore => continue,
             };
             drop(fabric);
-            let sent = tokio::time::timeout(IDLE_TIMEOUT, self.stream.write_all(&framed(&answer))).await;
+            let sent = tokio::time::timeout(IDLE_TIMEOUT, self.stream.write_all(&framed(&response))).await;
             if !matches!(sent, Ok(Ok(()))) {
                 return;
             }

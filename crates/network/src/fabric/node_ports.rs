@@ -30,7 +30,7 @@ use crate::stream::{Io, Stream};
 /// kernel's backlog.
 const CONNECTIONS_MAX: usize = 4096;
 /// Pause after a failed accept, such as one for want of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// For each port that takes a privilege, the one that a load balancer serves it at where the process has none.
 const FALLBACK_PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
@@ -48,7 +48,7 @@ pub(crate) enum ForwardTarget {
 }
 
 /// A socket of the host that a Service wants.
-type HostSocket = (Protocol, SocketAddr);
+type SocketKey = (Protocol, SocketAddr);
 
 #[derive(Debug)]
 struct OpenPort {
@@ -62,15 +62,15 @@ struct OpenPort {
 #[derive(Debug)]
 pub(crate) struct NodePorts {
     address: IpAddr,
-    open: Mutex<HashMap<HostSocket, OpenPort>>,
-    places: Arc<Semaphore>,
+    open: Mutex<HashMap<SocketKey, OpenPort>>,
+    permits: Arc<Semaphore>,
     states: watch::Sender<NodePortStates>,
 }
 
 impl NodePorts {
     pub(crate) fn new(address: IpAddr) -> Self {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Self { address, open: Mutex::default(), places, states: watch::Sender::default() }
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Self { address, open: Mutex::default(), permits, states: watch::Sender::default() }
     }
 
     /// Follows what [`Self::reconcile`] achieves.
@@ -80,47 +80,47 @@ impl NodePorts {
 
     /// Opens the host ports of a pod; each is closed when its guard is dropped.
     pub(crate) fn open_host_ports(&self, fabric: &Fabric, pod: &Pod) -> Result<Vec<DropGuard>, Error> {
-        let open = |wanted: &HostPort| {
-            let address = SocketAddr::new(wanted.listens_at(self.address), wanted.port);
-            let inside = ForwardTarget::Pod(pod.ip, SocketAddr::new(pod.ip, wanted.pod_port));
-            let protocol = if wanted.is_udp { Protocol::Udp } else { Protocol::Tcp };
+        let open = |desired: &HostPort| {
+            let address = SocketAddr::new(desired.bind_address(self.address), desired.port);
+            let inside = ForwardTarget::Pod(pod.ip, SocketAddr::new(pod.ip, desired.pod_port));
+            let protocol = if desired.is_udp { Protocol::Udp } else { Protocol::Tcp };
             self.listen(fabric, protocol, address, inside)
-                .map_err(|error| Error::HostPort { address, why: error.to_string() })
+                .map_err(|error| Error::HostPort { address, reason: error.to_string() })
         };
         pod.spec.host_ports.iter().map(open).collect()
     }
 
     /// Opens the host's port to where a pod listens that shares its network; it is closed when the guard
     /// is dropped.
-    pub(crate) fn open_shared(
+    pub(crate) fn open_for_host_network(
         &self,
         fabric: &Fabric,
         pod: &Pod,
         listening: SocketAddr,
     ) -> Result<DropGuard, Error> {
-        let of_pod = if listening.ip().is_loopback() { listening.ip() } else { pod.ip };
-        let address = SocketAddr::new(fabric.shared_address(listening.ip()), listening.port());
-        let inside = ForwardTarget::Pod(pod.ip, SocketAddr::new(of_pod, listening.port()));
+        let pod_ip = if listening.ip().is_loopback() { listening.ip() } else { pod.ip };
+        let address = SocketAddr::new(fabric.host_bind_address(listening.ip()), listening.port());
+        let inside = ForwardTarget::Pod(pod.ip, SocketAddr::new(pod_ip, listening.port()));
         self.listen(fabric, Protocol::Tcp, address, inside)
-            .map_err(|error| Error::HostPort { address, why: error.to_string() })
+            .map_err(|error| Error::HostPort { address, reason: error.to_string() })
     }
 
     /// Makes the open ports those of the snapshot; tells which could not be opened.
     pub(crate) fn reconcile(&self, fabric: &Fabric, routes: &Routes) -> Vec<PortProblem> {
-        let wanted = self.wanted(routes);
-        let is_balanced = |socket: &HostSocket| {
-            let routes = routes.load_balancers.get(socket).zip(wanted.get(socket));
-            routes.is_some_and(|(balanced, wanted)| Arc::ptr_eq(balanced, wanted))
+        let desired = self.desired_sockets(routes);
+        let is_balanced = |socket: &SocketKey| {
+            let routes = routes.load_balancers.get(socket).zip(desired.get(socket));
+            routes.is_some_and(|(balanced, desired)| Arc::ptr_eq(balanced, desired))
         };
         let mut open = self.open.lock();
-        open.retain(|socket, _| wanted.contains_key(socket));
+        open.retain(|socket, _| desired.contains_key(socket));
         let (mut problems, mut states) = (Vec::new(), NodePortStates::new());
-        for (&socket, route) in &wanted {
+        for (&socket, route) in &desired {
             let (protocol, at) = socket;
             let is_load_balancer = is_balanced(&socket);
             let fallback = FALLBACK_PORTS.iter().find(|(port, _)| is_load_balancer && *port == at.port());
             let fallback = fallback.map(|(_, port)| SocketAddr::new(at.ip(), *port));
-            let fallback = fallback.filter(|at| !wanted.contains_key(&(protocol, *at)));
+            let fallback = fallback.filter(|at| !desired.contains_key(&(protocol, *at)));
             let opened = match open.entry(socket) {
                 Entry::Occupied(port) => Ok(port.get().fallback),
                 Entry::Vacant(free) => {
@@ -146,22 +146,22 @@ impl NodePorts {
     }
 
     /// The sockets that Services want, with the precedence of [`Routes::at_host`].
-    fn wanted<'a>(&self, routes: &'a Routes) -> BTreeMap<HostSocket, &'a Arc<PortRoute>> {
+    fn desired_sockets<'a>(&self, routes: &'a Routes) -> BTreeMap<SocketKey, &'a Arc<PortRoute>> {
         let here = |((protocol, port), route)| ((protocol, SocketAddr::new(self.address, port)), route);
         let streams = routes.node_ports.iter().map(|(port, route)| ((Protocol::Tcp, *port), route));
         let datagrams =
             routes.datagram_node_ports.iter().map(|(port, route)| ((Protocol::Udp, *port), route));
-        let mut wanted: BTreeMap<_, _> = routes.all_at(self.address).map(here).collect();
-        wanted.extend(routes.load_balancers.iter().map(|(socket, route)| (*socket, route)));
-        wanted.extend(streams.chain(datagrams).map(here));
-        wanted
+        let mut desired: BTreeMap<_, _> = routes.service_ports_at(self.address).map(here).collect();
+        desired.extend(routes.load_balancers.iter().map(|(socket, route)| (*socket, route)));
+        desired.extend(streams.chain(datagrams).map(here));
+        desired
     }
 
     /// Opens a Service's socket, or its `fallback` where the process may not.
     fn open_port(
         &self,
         fabric: &Fabric,
-        (protocol, at): HostSocket,
+        (protocol, at): SocketKey,
         fallback: Option<SocketAddr>,
     ) -> Result<OpenPort, String> {
         let listen = |address| self.listen(fabric, protocol, address, ForwardTarget::Service(at));
@@ -186,10 +186,10 @@ impl NodePorts {
         fabric: &Fabric,
         protocol: Protocol,
         address: SocketAddr,
-        inside: ForwardTarget,
+        target: ForwardTarget,
     ) -> io::Result<DropGuard> {
         if protocol == Protocol::Udp {
-            return datagram_ports::listen(fabric, address, inside);
+            return datagram_ports::listen(fabric, address, target);
         }
         let socket = StdTcpListener::bind(address)?;
         socket.set_nonblocking(true)?;
@@ -197,7 +197,7 @@ impl NodePorts {
         let socket = TcpListener::from_std(socket)?;
         let stop = fabric.inner.stop.child_token();
         let acceptor =
-            Acceptor { inside, fabric: Arc::downgrade(&fabric.inner), places: Arc::clone(&self.places) };
+            Acceptor { target, fabric: Arc::downgrade(&fabric.inner), permits: Arc::clone(&self.permits) };
         let stopped = stop.clone();
         tokio::spawn(async move {
             stopped.run_until_cancelled_owned(acceptor.serve(socket)).await;
@@ -206,7 +206,7 @@ impl NodePorts {
     }
 }
 
-fn problem(route: &PortRoute, (protocol, at): HostSocket, message: String) -> PortProblem {
+fn problem(route: &PortRoute, (protocol, at): SocketKey, message: String) -> PortProblem {
     PortProblem {
         namespace: route.id.namespace.clone(),
         service: route.id.service.clone(),
@@ -219,23 +219,23 @@ fn problem(route: &PortRoute, (protocol, at): HostSocket, message: String) -> Po
 
 /// The task of one port.
 struct Acceptor {
-    inside: ForwardTarget,
+    target: ForwardTarget,
     fabric: Weak<Inner>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Acceptor {
     async fn serve(self, socket: TcpListener) {
         loop {
-            let Ok(place) = Arc::clone(&self.places).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else { return };
             match socket.accept().await {
                 Ok((client, from)) => {
                     let Some(inner) = self.fabric.upgrade() else { return };
-                    tokio::spawn(lead(Fabric { inner }, self.inside, client, from, place));
+                    tokio::spawn(forward_connection(Fabric { inner }, self.target, client, from, permit));
                 }
                 Err(error) => {
-                    warn!(inside = ?self.inside, %error, "a port of the host cannot accept");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    warn!(inside = ?self.target, %error, "a port of the host cannot accept");
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -243,27 +243,30 @@ impl Acceptor {
 }
 
 /// Leads one connection to where it belongs.
-async fn lead(
+async fn forward_connection(
     fabric: Fabric,
     inside: ForwardTarget,
     client: TcpStream,
     from: SocketAddr,
-    turn: OwnedSemaphorePermit,
+    connection_permit: OwnedSemaphorePermit,
 ) {
-    let found = match inside {
-        ForwardTarget::Service(at) => fabric.behind_node_port(at, from).await,
-        ForwardTarget::Pod(pod, to) => fabric.admit_to_pod(pod, to, from).await.map(|inward| (inward, None)),
+    let routed = match inside {
+        ForwardTarget::Service(at) => fabric.route_node_port(at, from).await,
+        ForwardTarget::Pod(pod, to) => {
+            fabric.route_host_port(pod, to, from).await.map(|inbound| (inbound, None))
+        }
     };
-    if found.is_ok() {
+    if routed.is_ok() {
         // Without it small writes wait for acknowledgements; nothing else depends on it.
         let _ = client.set_nodelay(true);
     }
-    match found {
-        Ok((InboundTarget::Pod { place, to, from }, load)) => {
-            let stream = Stream::new(Io::Host(client), to, from, None).counted_as(turn).with_load(load);
-            drop(place.send(Box::new(stream)));
+    match routed {
+        Ok((InboundTarget::Pod { permit, to, from }, load)) => {
+            let stream =
+                Stream::new(Io::Host(client), to, from, None).with_permit(connection_permit).with_load(load);
+            drop(permit.send(Box::new(stream)));
         }
-        Ok((InboundTarget::Elsewhere(stream), load)) => {
+        Ok((InboundTarget::Proxied(stream), load)) => {
             let stop = fabric.inner.stop.clone();
             drop(fabric);
             relay(client, stream.with_load(load), &stop).await;

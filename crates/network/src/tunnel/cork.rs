@@ -7,48 +7,48 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Bytes that wait for more, or for a flush.
-const HELD_BYTES_MAX: usize = 4 * 1024;
+const BUFFER_BYTES_MAX: usize = 4 * 1024;
 
 /// Holds small writes back, as `TCP_CORK` does, and sends them in one call with the next large one. A `BufWriter`
 /// would send them in a call of their own. Reads pass through.
 pub(super) struct Cork<T> {
     socket: T,
-    held: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl<T: AsyncWrite + Unpin> Cork<T> {
     pub(super) fn new(socket: T) -> Self {
-        Self { socket, held: Vec::new() }
+        Self { socket, buffer: Vec::new() }
     }
 
     /// Writes once: what is held, and then `data`. Gives the bytes of `data` that went along.
     fn poll_send(&mut self, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        let parts = [IoSlice::new(&self.held), IoSlice::new(data)];
+        let parts = [IoSlice::new(&self.buffer), IoSlice::new(data)];
         let count = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, &parts))?;
         if count == 0 {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }
-        let of_held = count.min(self.held.len());
-        self.held.drain(..of_held);
-        Poll::Ready(Ok(count - of_held))
+        let from_buffer = count.min(self.buffer.len());
+        self.buffer.drain(..from_buffer);
+        Poll::Ready(Ok(count - from_buffer))
     }
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Cork<T> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        while this.held.len() + data.len() > HELD_BYTES_MAX {
+        while this.buffer.len() + data.len() > BUFFER_BYTES_MAX {
             if let count @ 1.. = ready!(this.poll_send(cx, data))? {
                 return Poll::Ready(Ok(count));
             }
         }
-        this.held.extend_from_slice(data);
+        this.buffer.extend_from_slice(data);
         Poll::Ready(Ok(data.len()))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        while !this.held.is_empty() {
+        while !this.buffer.is_empty() {
             ready!(this.poll_send(cx, &[]))?;
         }
         Pin::new(&mut this.socket).poll_flush(cx)
@@ -74,9 +74,9 @@ mod tests {
 
     #[tokio::test]
     async fn bytes_keep_their_order_however_few_the_socket_takes() {
-        let lengths = [12, 3 * HELD_BYTES_MAX, 12, 0, HELD_BYTES_MAX - 12, 1, HELD_BYTES_MAX, 5];
+        let lengths = [12, 3 * BUFFER_BYTES_MAX, 12, 0, BUFFER_BYTES_MAX - 12, 1, BUFFER_BYTES_MAX, 5];
         let sent: Vec<u8> = (0..lengths.iter().sum()).map(|at: usize| (at % 251) as u8).collect();
-        for room in [1, 12, 13, HELD_BYTES_MAX, sent.len()] {
+        for room in [1, 12, 13, BUFFER_BYTES_MAX, sent.len()] {
             let (near, mut far) = tokio::io::duplex(room);
             let write = async {
                 let (mut near, mut left) = (Cork::new(near), &sent[..]);

@@ -22,14 +22,14 @@ pub(crate) const DATAGRAMS: u8 = 2;
 /// Datagrams that wait for the stream to a node; the next ones are lost.
 const QUEUE_MAX: usize = 256;
 /// A stream without datagrams for so long is closed.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A datagram on its way.
 pub(crate) type TunneledDatagram = (Header, Bytes);
 
 impl Tunnels {
     /// Sends a datagram to a pod of another node; it may be lost.
-    pub(crate) fn send(
+    pub(crate) fn send_datagram(
         self: &Arc<Self>,
         node: &Arc<NodeRoute>,
         tunneled: TunneledDatagram,
@@ -41,7 +41,7 @@ impl Tunnels {
             let (sender, queue) = mpsc::channel(QUEUE_MAX);
             let (tunnels, to) = (Arc::clone(self), Arc::clone(node));
             runtime.spawn(async move {
-                tunnels.stop.run_until_cancelled(tunnels.carry(&to, queue)).await;
+                tunnels.stop.run_until_cancelled(tunnels.run_datagram_sender(&to, queue)).await;
             });
             senders.insert(node.name.clone(), sender.clone());
             sender
@@ -51,13 +51,13 @@ impl Tunnels {
     }
 
     /// Sends what comes until the link breaks or nothing comes for long; the next datagram begins anew.
-    async fn carry(self: &Arc<Self>, node: &NodeRoute, mut queue: Receiver<TunneledDatagram>) {
+    async fn run_datagram_sender(self: &Arc<Self>, node: &NodeRoute, mut queue: Receiver<TunneledDatagram>) {
         let Ok(link) = self.link(node).await else { return };
         let Some(mut stream) = link.open().await else { return };
         if stream.write_all(&[DATAGRAMS]).await.is_err() {
             return;
         }
-        while let Ok(Some((header, bytes))) = tokio::time::timeout(IDLE, queue.recv()).await {
+        while let Ok(Some((header, bytes))) = tokio::time::timeout(IDLE_TIMEOUT, queue.recv()).await {
             let Ok(length) = u16::try_from(bytes.len()) else { continue };
             let frame = [&header.encode()[..], &length.to_be_bytes()[..], &bytes[..]].concat();
             if stream.write_all(&frame).await.is_err() {

@@ -21,12 +21,12 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// That of a chain which TLS has verified.
-    pub(super) fn of(certificates: Option<&[CertificateDer<'_>]>) -> io::Result<Self> {
-        let denied = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
+    pub(super) fn from_certificates(certificates: Option<&[CertificateDer<'_>]>) -> io::Result<Self> {
+        let denied = |reason: String| io::Error::new(io::ErrorKind::PermissionDenied, reason);
         let certificate = certificates.and_then(<[_]>::first);
         let certificate =
             certificate.ok_or_else(|| denied("the peer presented no certificate".to_owned()))?;
-        let Subject { user, uid, .. } = Subject::of(certificate).unwrap_or_default();
+        let Subject { user, uid, .. } = Subject::from_certificate(certificate).unwrap_or_default();
         match user.strip_prefix(NODE_NAME_PREFIX) {
             Some(name) if !name.is_empty() => Ok(Self { name: name.to_owned(), uid }),
             _ => Err(denied(format!("the peer is {user:?}, not a node"))),
@@ -34,17 +34,17 @@ impl Identity {
     }
 
     /// Whether it is this very node.
-    pub(super) fn is(&self, node: &NodeRoute) -> bool {
+    pub(super) fn matches(&self, node: &NodeRoute) -> bool {
         self.name == node.name && self.uid.as_ref().is_none_or(|uid| uid.starts_with(&node.uid_prefix))
     }
 
     /// Whether it is a node of the cluster.
     pub(crate) fn is_in(&self, routes: &Routes) -> bool {
-        routes.node(&self.name).is_some_and(|node| self.is(node))
+        routes.node(&self.name).is_some_and(|node| self.matches(node))
     }
 
     /// Whether another node has its name.
     pub(super) fn is_replaced_in(&self, routes: &Routes) -> bool {
-        routes.node(&self.name).is_some_and(|node| !self.is(node))
+        routes.node(&self.name).is_some_and(|node| !self.matches(node))
     }
 }

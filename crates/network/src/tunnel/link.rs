@@ -35,7 +35,7 @@ const FRAME_BYTES_MAX: usize = super::wire::BATCH_BYTES_MAX + 64;
 /// Requests for a stream that wait for the task.
 const REQUESTS_MAX: usize = 64;
 /// A connection without streams for this long, at least, is closed.
-const IDLE_CHECK: Duration = Duration::from_secs(120);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(120);
 /// How long an orderly close may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -46,7 +46,7 @@ type Connection<T> = yamux::Connection<Compat<Cork<T>>>;
 #[derive(Clone)]
 pub(crate) struct Link {
     requests: mpsc::Sender<Request>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     active: Arc<AtomicUsize>,
     stop: CancellationToken,
 }
@@ -54,12 +54,12 @@ pub(crate) struct Link {
 /// A stream of a connection.
 pub(crate) struct LinkStream {
     io: Compat<yamux::Stream>,
-    _active: Active,
-    _place: Option<OwnedSemaphorePermit>,
+    _active: ActiveGuard,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Counts one stream while it lives.
-struct Active(Arc<AtomicUsize>);
+struct ActiveGuard(Arc<AtomicUsize>);
 
 impl Link {
     /// Starts the task of a connection; `accept` gets the streams that the peer opens.
@@ -79,7 +79,7 @@ impl Link {
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         let link = Self {
             requests: sender,
-            places: Arc::new(Semaphore::new(STREAMS_OPENED_MAX)),
+            permits: Arc::new(Semaphore::new(STREAMS_OPENED_MAX)),
             active: Arc::default(),
             stop: stop.child_token(),
         };
@@ -87,7 +87,7 @@ impl Link {
             connection: yamux::Connection::new(Cork::new(socket).compat(), config, mode),
             requests,
             waiting: None,
-            idle: Box::pin(tokio::time::sleep(IDLE_CHECK)),
+            idle: Box::pin(tokio::time::sleep(IDLE_CHECK_INTERVAL)),
             used: true,
             active: Arc::clone(&link.active),
         };
@@ -107,12 +107,12 @@ impl Link {
 
     /// Opens a stream; `None` when the connection has closed.
     pub(crate) async fn open(&self) -> Option<LinkStream> {
-        let place = Arc::clone(&self.places).acquire_owned().await.ok()?;
-        let active = Active::new(&self.active);
+        let permit = Arc::clone(&self.permits).acquire_owned().await.ok()?;
+        let active = ActiveGuard::new(&self.active);
         let (request, opened) = oneshot::channel();
         self.requests.send(request).await.ok()?;
         let stream = opened.await.ok()?;
-        Some(LinkStream { io: stream.compat(), _active: active, _place: Some(place) })
+        Some(LinkStream { io: stream.compat(), _active: active, _permit: Some(permit) })
     }
 }
 
@@ -142,8 +142,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Driver<T> {
                 Some(Event::Accepted(stream)) => {
                     self.used = true;
                     if self.active.load(Ordering::Relaxed) < STREAMS_ACCEPTED_MAX + STREAMS_OPENED_MAX {
-                        let _active = Active::new(&self.active);
-                        accept(LinkStream { io: stream.compat(), _active, _place: None });
+                        let _active = ActiveGuard::new(&self.active);
+                        accept(LinkStream { io: stream.compat(), _active, _permit: None });
                     }
                 }
                 Some(Event::Opened(request, stream)) => {
@@ -152,7 +152,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Driver<T> {
                     let _ = request.send(stream);
                 }
                 Some(Event::IdleCheck) if self.is_used() => {
-                    self.idle.as_mut().reset(Instant::now() + IDLE_CHECK);
+                    self.idle.as_mut().reset(Instant::now() + IDLE_CHECK_INTERVAL);
                 }
                 Some(Event::Closed(reason)) => {
                     if let Some(error) = reason {
@@ -201,14 +201,14 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Driver<T> {
     }
 }
 
-impl Active {
+impl ActiveGuard {
     fn new(count: &Arc<AtomicUsize>) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(count))
     }
 }
 
-impl Drop for Active {
+impl Drop for ActiveGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

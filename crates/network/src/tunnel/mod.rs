@@ -51,9 +51,9 @@ const KEEPALIVE_PROBES: u32 = 5;
 /// As long for bytes that are not acknowledged, in milliseconds. No probes are sent then, and the system would go on
 /// for a quarter of an hour: requests to a node that has lost power must fail in time to be sent elsewhere.
 #[cfg(target_os = "linux")]
-const UNACKNOWLEDGED_MS_MAX: u32 = 15_000;
+const TCP_USER_TIMEOUT_MS: u32 = 15_000;
 /// Pause after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Mutual TLS between nodes. Both configurations must trust only the cluster's CA; the
 /// server's must demand a client certificate. A node's certificate has the common name
@@ -77,7 +77,7 @@ impl fmt::Debug for TunnelConfig {
 }
 
 /// What is done with a stream that a peer opened, whose identity comes with it.
-type Receive = dyn Fn(Arc<Identity>, LinkStream) + Send + Sync;
+type StreamHandler = dyn Fn(Arc<Identity>, LinkStream) + Send + Sync;
 
 /// This node's end of all tunnels.
 pub(crate) struct Tunnels {
@@ -93,7 +93,7 @@ pub(crate) struct Tunnels {
     links: Mutex<Vec<(Arc<Identity>, Link)>>,
     /// By node, whoever sends it the datagrams of this one.
     senders: Mutex<HashMap<String, mpsc::Sender<TunneledDatagram>>>,
-    receive: Arc<Receive>,
+    receive: Arc<StreamHandler>,
     stop: CancellationToken,
 }
 
@@ -139,7 +139,7 @@ impl Tunnels {
     }
 
     /// Takes new routes, closes the tunnels of nodes that are no longer in the cluster, and drops what is known of them.
-    pub(crate) fn follow(&self, routes: &Arc<Routes>) {
+    pub(crate) fn update_routes(&self, routes: &Arc<Routes>) {
         let links = self.links.lock();
         let before = self.routes.swap(Arc::clone(routes));
         // One that neither know may just have joined.
@@ -164,11 +164,11 @@ impl Tunnels {
             while let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await {
                 match listener.accept().await {
                     Ok((socket, _)) => {
-                        tokio::spawn(Arc::clone(self).admit(tuned(socket), Path::Direct, permit));
+                        tokio::spawn(Arc::clone(self).accept_peer(tune_socket(socket), Path::Direct, permit));
                     }
                     Err(error) => {
                         warn!(%error, "tunnel cannot accept");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                        tokio::time::sleep(ACCEPT_BACKOFF).await;
                     }
                 }
             }
@@ -181,7 +181,7 @@ impl Tunnels {
             while let (Ok(permit), Some(stream)) =
                 (Arc::clone(&handshakes).acquire_owned().await, incoming.recv().await)
             {
-                tokio::spawn(Arc::clone(self).admit(stream, Path::Relayed, permit));
+                tokio::spawn(Arc::clone(self).accept_peer(stream, Path::Relayed, permit));
             }
         };
         shutdown.run_until_cancelled(async { tokio::join!(direct, relayed, shutdown.cancelled()) }).await;
@@ -195,7 +195,7 @@ impl Tunnels {
         header: Header,
     ) -> Result<LinkStream, Error> {
         let to = header.destination;
-        let unreachable = |why: String| Error::Unreachable { to, why };
+        let unreachable = |reason: String| Error::Unreachable { to, reason };
         // A link may close as it is taken; then there is a second chance with a new one.
         let mut stream = None;
         for _ in 0..2 {
@@ -223,14 +223,14 @@ impl Tunnels {
             Verdict::TimedOut => Err(Error::TimedOut(to)),
             Verdict::Unreachable => Err(unreachable(format!("no such pod on node {}", node.name))),
             Verdict::Denied => {
-                Err(Error::AccessDenied { to, why: "the other node does not accept the source" })
+                Err(Error::AccessDenied { to, reason: "the other node does not accept the source" })
             }
         }
     }
 }
 
 /// Small frames must not wait for each other, and a vanished peer must be noticed.
-fn tuned(stream: TcpStream) -> BoxIo {
+fn tune_socket(stream: TcpStream) -> BoxIo {
     use rustix::net::sockopt;
     let socket = &stream;
     // Each of these is an improvement, none a condition.
@@ -240,6 +240,6 @@ fn tuned(stream: TcpStream) -> BoxIo {
     let _ = sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL);
     let _ = sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES);
     #[cfg(target_os = "linux")]
-    let _ = sockopt::set_tcp_user_timeout(socket, UNACKNOWLEDGED_MS_MAX);
+    let _ = sockopt::set_tcp_user_timeout(socket, TCP_USER_TIMEOUT_MS);
     Box::new(ReadAhead::new(stream))
 }

@@ -19,7 +19,7 @@ use tracing::{debug, warn};
 
 use super::identity::Identity;
 use super::link::{Link, Mode};
-use super::{HANDSHAKE_TIMEOUT, Tunnels, tuned};
+use super::{HANDSHAKE_TIMEOUT, Tunnels, tune_socket};
 use crate::routes::NodeRoute;
 
 /// How long the peer's own address has before the relay is dialled beside it.
@@ -57,19 +57,19 @@ pub(super) struct PeerState {
 
 struct Failure {
     address: String,
-    pause: Duration,
+    backoff: Duration,
     retry_at: Instant,
-    why: String,
+    reason: String,
 }
 
 impl PeerState {
-    fn live(&self) -> Option<&(Link, Path)> {
+    fn live_link(&self) -> Option<&(Link, Path)> {
         self.link.as_ref().filter(|(link, _)| !link.is_closed())
     }
 
     /// Whether it is time to dial: for a tunnel, or for a better one.
     fn needs_dial(&self, address: &str, now: Instant) -> bool {
-        match self.live() {
+        match self.live_link() {
             _ if self.is_dialling => false,
             Some((_, Path::Direct)) => false,
             Some(_) if self.is_suspect => true,
@@ -78,11 +78,15 @@ impl PeerState {
         }
     }
 
-    fn note_failure(&mut self, address: &str, why: String) {
+    fn record_failure(&mut self, address: &str, reason: String) {
         let last = self.failure.take().filter(|last| last.address == address);
-        let pause = last.map_or(RETRY_MIN, |last| (last.pause * 2).min(RETRY_MAX));
-        self.failure =
-            Some(Failure { address: address.to_owned(), pause, retry_at: Instant::now() + pause, why });
+        let backoff = last.map_or(RETRY_MIN, |last| (last.backoff * 2).min(RETRY_MAX));
+        self.failure = Some(Failure {
+            address: address.to_owned(),
+            backoff,
+            retry_at: Instant::now() + backoff,
+            reason,
+        });
     }
 }
 
@@ -92,27 +96,32 @@ impl Tunnels {
         let peer = self.peer(&node.name);
         self.dial_if_due(&peer, node);
         let mut states = peer.subscribe();
-        let state = states.wait_for(|state| state.live().is_some() || !state.is_dialling).await;
+        let state = states.wait_for(|state| state.live_link().is_some() || !state.is_dialling).await;
         let state = state.map_err(|error| error.to_string())?;
-        match (state.live(), &state.failure) {
+        match (state.live_link(), &state.failure) {
             (Some((link, _)), _) => Ok(link.clone()),
-            (None, Some(failure)) => Err(failure.why.clone()),
+            (None, Some(failure)) => Err(failure.reason.clone()),
             (None, None) => Err(format!("the tunnel to node {} broke", node.name)),
         }
     }
 
     /// Takes a connection that a peer has dialled.
-    pub(super) async fn admit(self: Arc<Self>, socket: BoxIo, path: Path, _turn: OwnedSemaphorePermit) {
-        let admitted = within(path, async {
+    pub(super) async fn accept_peer(
+        self: Arc<Self>,
+        socket: BoxIo,
+        path: Path,
+        _permit: OwnedSemaphorePermit,
+    ) {
+        let accepted = with_handshake_timeout(path, async {
             let socket = self.acceptor.accept(socket).await?;
-            Ok((Identity::of(socket.get_ref().1.peer_certificates())?, socket))
+            Ok((Identity::from_certificates(socket.get_ref().1.peer_certificates())?, socket))
         });
-        let (identity, socket) = match admitted.await {
-            Ok(admitted) => admitted,
+        let (identity, socket) = match accepted.await {
+            Ok(accepted) => accepted,
             Err(error) => return warn!(?path, %error, "tunnel refused"),
         };
         let name = identity.name.clone();
-        self.adopt(identity, Box::new(socket), Mode::Server, path);
+        self.register_link(identity, Box::new(socket), Mode::Server, path);
         if let Some(node) = self.routes.load().node(&name) {
             self.dial_if_due(&self.peer(&name), node);
         }
@@ -123,7 +132,7 @@ impl Tunnels {
         let peer = self.peer(&node.name);
         peer.send_modify(|state| {
             let is_due = state.probed_at.is_none_or(|at| at.elapsed() >= RETRY_MAX);
-            state.is_suspect |= is_due && matches!(state.live(), Some((_, Path::Relayed)));
+            state.is_suspect |= is_due && matches!(state.live_link(), Some((_, Path::Relayed)));
         });
         self.dial_if_due(&peer, node);
     }
@@ -151,7 +160,7 @@ impl Tunnels {
             peer.send_modify(|state| {
                 (state.is_dialling, state.is_suspect) = (false, false);
                 match dialled {
-                    Some(Err(why)) => state.note_failure(&node.tunnel_address, why),
+                    Some(Err(reason)) => state.record_failure(&node.tunnel_address, reason),
                     _ => state.failure = None,
                 }
             });
@@ -166,8 +175,8 @@ impl Tunnels {
             if address.is_empty() {
                 return Err(format!("node {name} advertises no tunnel address"));
             }
-            let dialled = within(Path::Direct, async {
-                self.handshake(node, tuned(TcpStream::connect(address).await?), Path::Direct).await
+            let dialled = with_handshake_timeout(Path::Direct, async {
+                self.handshake(node, tune_socket(TcpStream::connect(address).await?), Path::Direct).await
             });
             dialled.await.map_err(|error| format!("cannot reach node {name} at {address}: {error}"))
         };
@@ -175,12 +184,12 @@ impl Tunnels {
             let uplink = self.uplink.as_ref()?;
             direct_ended.run_until_cancelled(tokio::time::sleep(HEAD_START)).await;
             let has_link = |state: &PeerState| {
-                state.live().is_some_and(|(_, path)| *path == Path::Direct || !state.is_suspect)
+                state.live_link().is_some_and(|(_, path)| *path == Path::Direct || !state.is_suspect)
             };
             if has_link(&peer.borrow()) {
                 return Some(Ok(()));
             }
-            let dialled = within(Path::Relayed, async {
+            let dialled = with_handshake_timeout(Path::Relayed, async {
                 let stream = uplink.open(name, Port::Network).await.map_err(io::Error::other)?;
                 self.handshake(node, stream, Path::Relayed).await
             });
@@ -196,18 +205,18 @@ impl Tunnels {
     async fn handshake(&self, node: &NodeRoute, socket: BoxIo, path: Path) -> io::Result<()> {
         let server_name = ServerName::try_from(node.name.clone()).map_err(io::Error::other)?;
         let socket = self.connector.connect(server_name, socket).await?;
-        let identity = Identity::of(socket.get_ref().1.peer_certificates())?;
-        if !identity.is(node) {
-            let why = format!("its certificate is that of another node, named {}", identity.name);
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        let identity = Identity::from_certificates(socket.get_ref().1.peer_certificates())?;
+        if !identity.matches(node) {
+            let reason = format!("its certificate is that of another node, named {}", identity.name);
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
-        self.adopt(identity, Box::new(socket), Mode::Client, path);
+        self.register_link(identity, Box::new(socket), Mode::Client, path);
         Ok(())
     }
 
     /// Serves a connection, and opens further streams on it unless there is a better one. Among equals the newer
     /// is better: a peer that dials again knows that the older is dead.
-    fn adopt(&self, identity: Identity, socket: BoxIo, mode: Mode, path: Path) {
+    fn register_link(&self, identity: Identity, socket: BoxIo, mode: Mode, path: Path) {
         debug!(peer = identity.name, ?path, "a tunnel is open");
         let identity = Arc::new(identity);
         let (receive, from) = (Arc::clone(&self.receive), Arc::clone(&identity));
@@ -223,7 +232,7 @@ impl Tunnels {
             }
         }
         self.peer(&identity.name).send_modify(|state| {
-            if path == Path::Direct || !matches!(state.live(), Some((_, Path::Direct))) {
+            if path == Path::Direct || !matches!(state.live_link(), Some((_, Path::Direct))) {
                 state.link = Some((link, path));
             }
         });
@@ -231,7 +240,10 @@ impl Tunnels {
 }
 
 /// Bounds a handshake by the time that its path allows.
-async fn within<T>(path: Path, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_handshake_timeout<T>(
+    path: Path,
+    handshake: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     let limit = if path == Path::Direct { HANDSHAKE_TIMEOUT } else { RELAYED_HANDSHAKE_TIMEOUT };
     timeout(limit, handshake).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }

@@ -76,11 +76,14 @@ impl Header {
 
     pub(crate) async fn read<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<Self> {
         let version = reader.read_u8().await?;
-        Self::read_after(version, reader).await
+        Self::read_after_version(version, reader).await
     }
 
     /// The rest of a header whose first byte has been read.
-    pub(crate) async fn read_after<R: AsyncRead + Unpin>(version: u8, reader: &mut R) -> io::Result<Self> {
+    pub(crate) async fn read_after_version<R: AsyncRead + Unpin>(
+        version: u8,
+        reader: &mut R,
+    ) -> io::Result<Self> {
         if ![VERSION, VERSION_WITH_CLIENT].contains(&version) {
             return Err(io::ErrorKind::InvalidData.into());
         }
@@ -136,16 +139,16 @@ impl Verdict {
 pub(crate) async fn splice<T: AsyncRead + AsyncWrite>(local: Stream, tunnel: T) {
     let (mut local_read, mut local_write) = tokio::io::split(local);
     let (mut tunnel_read, mut tunnel_write) = tokio::io::split(tunnel);
-    let carried = tokio::try_join!(
-        outward(&mut local_read, &mut tunnel_write),
-        inward(&mut tunnel_read, &mut local_write),
+    let result = tokio::try_join!(
+        copy_to_tunnel(&mut local_read, &mut tunnel_write),
+        copy_from_tunnel(&mut tunnel_read, &mut local_write),
     );
-    if carried.is_err() {
+    if result.is_err() {
         local_read.unsplit(local_write).abort();
     }
 }
 
-async fn outward<R, W>(local: &mut R, tunnel: &mut W) -> io::Result<()>
+async fn copy_to_tunnel<R, W>(local: &mut R, tunnel: &mut W) -> io::Result<()>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -160,7 +163,7 @@ where
     }
 }
 
-async fn inward<R, W>(tunnel: &mut R, local: &mut W) -> io::Result<()>
+async fn copy_from_tunnel<R, W>(tunnel: &mut R, local: &mut W) -> io::Result<()>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -171,7 +174,7 @@ where
         if bytes.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let (mut contents, has_ended) = decoder.unframe(bytes)?;
+        let (mut contents, has_ended) = decoder.decode(bytes)?;
         let mut unwritten = &mut contents[..];
         while !unwritten.is_empty() {
             match local.write_vectored(unwritten).await? {
@@ -195,7 +198,7 @@ struct Batch {
 
 impl Batch {
     async fn read<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> io::Result<&[u8]> {
-        self.empty();
+        self.reset();
         self.filled = reader.read(&mut self.buffer).await?;
         Ok(&self.buffer[..self.filled])
     }
@@ -203,14 +206,14 @@ impl Batch {
     /// Waits for bytes, and reads all that are there to their places in frames. The second says what follows them:
     /// more, the half-close, which is then the last frame, or an error.
     async fn read_into_frames<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> (&[u8], io::Result<bool>) {
-        self.empty();
+        self.reset();
         let has_ended = poll_fn(|cx| {
-            while let Some((length, room)) =
+            while let Some((length, spare)) =
                 self.buffer[self.filled..].split_first_chunk_mut::<LENGTH_BYTES>()
-                && !room.is_empty()
+                && !spare.is_empty()
             {
-                let end = room.len().min(FRAME_BYTES_MAX);
-                let mut content = ReadBuf::new(&mut room[..end]);
+                let end = spare.len().min(FRAME_BYTES_MAX);
+                let mut content = ReadBuf::new(&mut spare[..end]);
                 match Pin::new(&mut *reader).poll_read(cx, &mut content)? {
                     Poll::Pending if self.filled == 0 => return Poll::Pending,
                     Poll::Pending => break,
@@ -230,7 +233,7 @@ impl Batch {
         (&self.buffer[..self.filled], has_ended)
     }
 
-    fn empty(&mut self) {
+    fn reset(&mut self) {
         if std::mem::take(&mut self.filled) + LENGTH_BYTES >= self.buffer.len() {
             self.buffer.resize((self.buffer.len() * 2).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX), 0);
         }
@@ -241,27 +244,27 @@ impl Batch {
 #[derive(Default)]
 struct Decoder {
     /// Bytes of the present frame that are still to come.
-    left: usize,
+    remaining: usize,
     /// The first byte of a length whose second is still to come.
     high: Option<u8>,
 }
 
 impl Decoder {
     /// The frames' contents, none of them empty, and whether the half-close follows them.
-    fn unframe<'a>(&mut self, mut bytes: &'a [u8]) -> io::Result<(Vec<IoSlice<'a>>, bool)> {
+    fn decode<'a>(&mut self, mut bytes: &'a [u8]) -> io::Result<(Vec<IoSlice<'a>>, bool)> {
         let mut contents = Vec::new();
         while let Some((&byte, rest)) = bytes.split_first() {
-            if self.left > 0 {
-                let (content, rest) = bytes.split_at(self.left.min(bytes.len()));
+            if self.remaining > 0 {
+                let (content, rest) = bytes.split_at(self.remaining.min(bytes.len()));
                 contents.push(IoSlice::new(content));
-                (bytes, self.left) = (rest, self.left - content.len());
+                (bytes, self.remaining) = (rest, self.remaining - content.len());
                 continue;
             }
             bytes = rest;
             match self.high.take().map(|high| usize::from(u16::from_be_bytes([high, byte]))) {
                 None => self.high = Some(byte),
                 Some(0) => return Ok((contents, true)),
-                Some(length @ ..=FRAME_BYTES_MAX) => self.left = length,
+                Some(length @ ..=FRAME_BYTES_MAX) => self.remaining = length,
                 Some(_) => return Err(io::ErrorKind::InvalidData.into()),
             }
         }
@@ -311,13 +314,13 @@ mod tests {
         for size in 1..=wire.len() {
             let (mut decoder, mut content) = (Decoder::default(), Vec::new());
             let has_ended = wire.chunks(size).any(|piece| {
-                let (contents, has_ended) = decoder.unframe(piece).unwrap();
+                let (contents, has_ended) = decoder.decode(piece).unwrap();
                 contents.iter().for_each(|part| content.extend_from_slice(part));
                 has_ended
             });
             assert_eq!((content.as_slice(), has_ended), (&b"abcde"[..], true), "{size}");
         }
-        assert!(Decoder::default().unframe(&[0x20, 1]).is_err());
+        assert!(Decoder::default().decode(&[0x20, 1]).is_err());
     }
 
     #[tokio::test]
@@ -332,8 +335,8 @@ mod tests {
         for length in [0, 1, BATCH_BYTES_MIN - 3, BATCH_BYTES_MIN - 2, FRAME_BYTES_MAX, 5 * BATCH_BYTES_MAX] {
             let sent: Vec<u8> = (0..length).map(|index| (index % 251) as u8).collect();
             let (mut wire, mut received) = (Vec::new(), Vec::new());
-            outward(&mut &sent[..], &mut wire).await.unwrap();
-            inward(&mut &wire[..], &mut received).await.unwrap();
+            copy_to_tunnel(&mut &sent[..], &mut wire).await.unwrap();
+            copy_from_tunnel(&mut &wire[..], &mut received).await.unwrap();
             assert!(received == sent, "{length}");
         }
     }

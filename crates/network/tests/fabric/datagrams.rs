@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use coracle_cri::network::v1::{Node, Protocol, SyncRequest};
 use coracle_network::{AttachSpec, Config, Error, HostPort};
 
-use crate::fixtures::{attach, endpoint, fabric, fabric_of, ip, pod, web};
+use crate::fixtures::{attach, endpoint, fabric, fabric_with, ip, pod, web};
 
 #[tokio::test]
 async fn pods_talk() {
@@ -89,7 +89,7 @@ async fn a_service_answers_from_its_own_address() {
 
 #[tokio::test]
 async fn the_host_asks_at_node_ports_and_host_ports() {
-    let fabric = fabric_of(Config::new("node-a", ip("127.93.0.2")));
+    let fabric = fabric_with(Config::new("node-a", ip("127.93.0.2")));
     let free = [(), ()].map(|()| std::net::UdpSocket::bind("127.93.0.2:0").unwrap());
     let [port, host_port] = free.map(|socket| socket.local_addr().unwrap().port());
     let host_ports = vec![HostPort { address: None, port: host_port, pod_port: 53, is_udp: true }];
@@ -127,8 +127,8 @@ async fn the_host_asks_at_node_ports_and_host_ports() {
 
 #[tokio::test]
 async fn a_pod_that_shares_the_hosts_network_has_its_ports() {
-    let fabric = fabric_of(Config { shares_host: true, ..Config::new("node-a", ip("127.93.0.1")) });
-    let sharing = fabric.attach(AttachSpec { shares_host: true, ..pod("host") }).unwrap();
+    let fabric = fabric_with(Config { allow_host_network: true, ..Config::new("node-a", ip("127.93.0.1")) });
+    let sharing = fabric.attach(AttachSpec { host_network: true, ..pod("host") }).unwrap();
     let taken = std::net::UdpSocket::bind("127.93.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     assert!(matches!(sharing.bind_datagrams(ip("0.0.0.0"), port), Err(Error::HostPort { .. })));

@@ -19,11 +19,11 @@ pub fn free_port() -> u16 {
 
 /// `node-a` at 127.0.0.1.
 pub fn fabric() -> Fabric {
-    fabric_of(Config::new("node-a", ip("127.0.0.1")))
+    fabric_with(Config::new("node-a", ip("127.0.0.1")))
 }
 
 /// A node whose pods have addresses of 10.128.0.0/18.
-pub fn fabric_of(config: Config) -> Fabric {
+pub fn fabric_with(config: Config) -> Fabric {
     let fabric = Fabric::new(config).unwrap();
     fabric.set_pod_cidr("10.128.0.0/18".parse().unwrap());
     fabric

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use coracle_network::{AttachSpec, Config, Error, Fabric};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::fixtures::{attach, fabric, fabric_of, ip, pod};
+use crate::fixtures::{attach, fabric, fabric_with, ip, pod};
 
 #[tokio::test]
 async fn pods_talk_and_half_close() {
@@ -131,9 +131,9 @@ async fn the_node_dials_pods_and_their_loopback() {
 
 #[tokio::test]
 async fn a_pod_may_have_the_hosts_network() {
-    let spec = AttachSpec { shares_host: true, ..pod("host") };
+    let spec = AttachSpec { host_network: true, ..pod("host") };
     assert!(matches!(fabric().attach(spec.clone()), Err(Error::HostNetwork)));
-    let sharing = fabric_of(Config { shares_host: true, ..Config::new("node-a", ip("127.0.0.1")) });
+    let sharing = fabric_with(Config { allow_host_network: true, ..Config::new("node-a", ip("127.0.0.1")) });
     let (pod, other) = (sharing.attach(spec).unwrap(), attach(&sharing, "other"));
 
     let mut listener = pod.listen(None, 0).unwrap();

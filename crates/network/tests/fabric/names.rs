@@ -8,7 +8,7 @@ use coracle_network::{AttachSpec, Config, DatagramSocket, Egress, Error, Fabric,
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 
-use crate::fixtures::{self, attach, endpoint, fabric, fabric_of, ip, policies};
+use crate::fixtures::{self, attach, endpoint, fabric, fabric_with, ip, policies};
 
 const SERVER: &str = "10.0.0.10:53";
 
@@ -48,7 +48,7 @@ fn question(id: u8, name: &str) -> Vec<u8> {
 }
 
 /// The code of an answer, and the address that it ends with if it has records.
-fn read(answer: &[u8]) -> (u8, Option<[u8; 4]>) {
+fn parse_response(answer: &[u8]) -> (u8, Option<[u8; 4]>) {
     let address = (answer[7] > 0).then(|| answer[answer.len() - 4..].try_into().unwrap());
     (answer[3] & 0xf, address)
 }
@@ -61,7 +61,7 @@ async fn ask(socket: &mut DatagramSocket, id: u8, name: &str) -> (u8, Option<[u8
     socket.send(question(id, name).into(), SERVER.parse().unwrap()).unwrap();
     let answer = socket.receive().await.unwrap();
     assert_eq!((answer.from, answer.bytes[1]), (SERVER.parse().unwrap(), id));
-    read(&answer.bytes)
+    parse_response(&answer.bytes)
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn every_node_answers() {
         for id in [1, 2] {
             let mut answer = vec![0; stream.read_u16().await.unwrap().into()];
             stream.read_exact(&mut answer).await.unwrap();
-            assert_eq!((answer[1], read(&answer)), (id, (0, Some([10, 0, 0, 9]))));
+            assert_eq!((answer[1], parse_response(&answer)), (id, (0, Some([10, 0, 0, 9]))));
         }
         stream.shutdown().await.unwrap();
         assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
@@ -96,8 +96,8 @@ async fn every_node_answers() {
 
 #[tokio::test]
 async fn pods_in_the_nodes_network_ask_there_too() {
-    let fabric = fabric_of(Config { shares_host: true, ..Config::new("node-a", ip("127.0.0.1")) });
-    let sharing = AttachSpec { shares_host: true, ..fixtures::pod("host") };
+    let fabric = fabric_with(Config { allow_host_network: true, ..Config::new("node-a", ip("127.0.0.1")) });
+    let sharing = AttachSpec { host_network: true, ..fixtures::pod("host") };
     let pod = fabric.attach(sharing).unwrap();
     fabric.sync(&request(1, &[])).unwrap();
     assert_eq!(ask(&mut socket(&pod), 1, "web.default.svc.cluster.local").await.0, 0);
@@ -123,7 +123,7 @@ async fn with_upstream() -> (Fabric, UdpSocket) {
     let upstream = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let name_servers = vec![upstream.local_addr().unwrap()];
     let config = Config { egress: Egress::Allow, name_servers, ..Config::new("node-a", ip("127.0.0.1")) };
-    (fabric_of(config), upstream)
+    (fabric_with(config), upstream)
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn a_pod_that_asks_too_much_leaves_room_for_others() {
         greedy.send(question(id, "greedy.org").into(), SERVER.parse().unwrap()).unwrap();
     }
     // Nobody answers the others, but one is refused.
-    assert_eq!(read(&greedy.receive().await.unwrap().bytes), (5, None));
+    assert_eq!(parse_response(&greedy.receive().await.unwrap().bytes), (5, None));
     modest.send(question(1, "modest.org").into(), SERVER.parse().unwrap()).unwrap();
     let mut buffer = [0; 512];
     while !buffer.windows(6).any(|window| window == b"modest") {

@@ -7,7 +7,7 @@ use coracle_network::{AttachSpec, Config, Error, HostPort, Listener, PodNet, Res
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::fixtures::{self, attach, endpoint, fabric, fabric_of, free_port, ip, pod};
+use crate::fixtures::{self, attach, endpoint, fabric, fabric_with, free_port, ip, pod};
 
 /// The Service `web` leads to port 8080 of pods.
 fn request(generation: u64, node_port: u16, pods: &[&PodNet]) -> SyncRequest {
@@ -106,7 +106,7 @@ async fn a_node_port_serves_the_host_and_closes_again() {
 
 #[tokio::test]
 async fn pods_reach_the_ports_of_their_node() {
-    let fabric = fabric_of(Config::new("node-a", ip("127.0.0.9")));
+    let fabric = fabric_with(Config::new("node-a", ip("127.0.0.9")));
     let (port, host_port) = (free_port(), free_port());
     let host_ports = vec![HostPort { address: None, port: host_port, pod_port: 8080, is_udp: false }];
     let web = fabric.attach(AttachSpec { host_ports, ..pod("web") }).unwrap();
@@ -124,7 +124,7 @@ async fn pods_reach_the_ports_of_their_node() {
 
 #[tokio::test]
 async fn addresses_outside_lead_to_the_service_that_claims_them() {
-    let fabric = fabric_of(Config::new("node-a", ip("127.0.0.9")));
+    let fabric = fabric_with(Config::new("node-a", ip("127.0.0.9")));
     let (web, client) = (attach(&fabric, "web"), attach(&fabric, "client"));
     serve(web.listen(None, 8080).unwrap(), "web");
     let port = free_port();

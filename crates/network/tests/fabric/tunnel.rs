@@ -91,7 +91,7 @@ fn node(ca: &Ca, name: &'static str, cidr: &'static str) -> TestNode {
 fn node_as(tunnel: TunnelConfig, name: &'static str, cidr: &'static str) -> TestNode {
     let mut config = Config::new(name, tunnel.listen.map_or(Ipv4Addr::LOCALHOST.into(), |at| at.ip()));
     config.tunnel = Some(tunnel);
-    config.shares_host = true;
+    config.allow_host_network = true;
     let fabric = Fabric::new(config).unwrap();
     fabric.set_pod_cidr(cidr.parse().unwrap());
     let pod = attach(&fabric, name);
@@ -163,7 +163,7 @@ async fn pods_reach_those_in_the_network_of_another_node_of_the_machine() {
     tunnel.listen = Some("127.0.0.7:0".parse().unwrap());
     let b = node_as(tunnel, "node-b", "10.128.64.0/18");
     introduce(1, &[&a, &b]);
-    let host = b.fabric.attach(AttachSpec { shares_host: true, ..pod("host") }).unwrap();
+    let host = b.fabric.attach(AttachSpec { host_network: true, ..pod("host") }).unwrap();
     let mut listener = host.listen(None, 0).unwrap();
     let to = SocketAddr::new("127.0.0.7".parse().unwrap(), listener.local_addr().port());
     let mut out = a.pod.connect(to).await.unwrap();
@@ -255,7 +255,7 @@ async fn a_pods_own_node_judges_who_comes_from_another() {
         }
     });
 
-    let sharing = a.fabric.attach(AttachSpec { shares_host: true, ..pod("host") }).unwrap();
+    let sharing = a.fabric.attach(AttachSpec { host_network: true, ..pod("host") }).unwrap();
     let client = ip("127.0.0.1");
     for (generation, allowed) in [(1, a.pod.ip()), (2, client)] {
         let policies = Some(policies(&[allowed], &[("node-b", Some(1), None)]));

@@ -31,16 +31,16 @@ pub struct Request<'a> {
 
 /// Whether `chosen`, a `MatchResources`, takes a request; what is missing takes all.
 #[must_use]
-pub fn takes(chosen: Option<&Value>, request: &Request<'_>) -> bool {
-    let Some(chosen) = chosen.filter(|chosen| !chosen.is_null()) else { return true };
-    let rules = list(chosen, "/resourceRules");
-    (rules.is_empty() || rules.iter().any(|rule| rule_takes(rule, request)))
-        && !list(chosen, "/excludeResourceRules").iter().any(|rule| rule_takes(rule, request))
-        && namespace_fits(chosen, request)
-        && object_fits(chosen, request)
+pub fn matches_request(criteria: Option<&Value>, request: &Request<'_>) -> bool {
+    let Some(criteria) = criteria.filter(|criteria| !criteria.is_null()) else { return true };
+    let rules = list(criteria, "/resourceRules");
+    (rules.is_empty() || rules.iter().any(|rule| rule_matches(rule, request)))
+        && !list(criteria, "/excludeResourceRules").iter().any(|rule| rule_matches(rule, request))
+        && namespace_matches(criteria, request)
+        && object_matches(criteria, request)
 }
 
-fn rule_takes(rule: &Value, request: &Request<'_>) -> bool {
+fn rule_matches(rule: &Value, request: &Request<'_>) -> bool {
     let any = |key: &str, wanted: &str| {
         list(rule, key).iter().filter_map(Value::as_str).any(|one| one == "*" || one == wanted)
     };
@@ -48,7 +48,7 @@ fn rule_takes(rule: &Value, request: &Request<'_>) -> bool {
         "" => request.plural.to_owned(),
         part => format!("{}/{part}", request.plural),
     };
-    let takes_resource = |one: &str| match one.split_once('/') {
+    let matches_resource = |one: &str| match one.split_once('/') {
         None => one == resource || (one == "*" && request.subresource.is_empty()),
         Some((plural, part)) => {
             (plural == "*" || plural == request.plural)
@@ -60,7 +60,7 @@ fn rule_takes(rule: &Value, request: &Request<'_>) -> bool {
     any("/operations", request.operation)
         && any("/apiGroups", request.group)
         && any("/apiVersions", request.version)
-        && list(rule, "/resources").iter().filter_map(Value::as_str).any(takes_resource)
+        && list(rule, "/resources").iter().filter_map(Value::as_str).any(matches_resource)
         && (names.is_empty() || names.iter().any(|name| name.as_str() == Some(request.name)))
         && match text(rule, "/scope") {
             "Namespaced" => is_namespaced,
@@ -69,8 +69,8 @@ fn rule_takes(rule: &Value, request: &Request<'_>) -> bool {
         }
 }
 
-fn namespace_fits(chosen: &Value, request: &Request<'_>) -> bool {
-    let Some(selector) = chosen.get("namespaceSelector").filter(|selector| !selector.is_null()) else {
+fn namespace_matches(criteria: &Value, request: &Request<'_>) -> bool {
+    let Some(selector) = criteria.get("namespaceSelector").filter(|selector| !selector.is_null()) else {
         return true;
     };
     // Namespaces are chosen by their own labels; other cluster-wide objects always.
@@ -81,8 +81,8 @@ fn namespace_fits(chosen: &Value, request: &Request<'_>) -> bool {
     subject.is_none_or(|namespace| selects(selector, namespace))
 }
 
-fn object_fits(chosen: &Value, request: &Request<'_>) -> bool {
-    let Some(selector) = chosen.get("objectSelector").filter(|selector| !selector.is_null()) else {
+fn object_matches(criteria: &Value, request: &Request<'_>) -> bool {
+    let Some(selector) = criteria.get("objectSelector").filter(|selector| !selector.is_null()) else {
         return true;
     };
     [request.object, request.old].into_iter().flatten().any(|object| selects(selector, object))
@@ -134,11 +134,11 @@ mod tests {
             (by_label, true),
             (json!({}), true),
         ];
-        for (chosen, want) in rows {
-            assert_eq!(takes(Some(&chosen), &request), want, "{chosen}");
+        for (criteria, want) in rows {
+            assert_eq!(matches_request(Some(&criteria), &request), want, "{criteria}");
         }
         let scale = Request { subresource: "scale", ..request };
-        assert!(takes(Some(&rule(json!(["*"]), json!(["deployments/*"]))), &scale));
-        assert!(!takes(Some(&rule(json!(["*"]), json!(["*"]))), &scale));
+        assert!(matches_request(Some(&rule(json!(["*"]), json!(["deployments/*"]))), &scale));
+        assert!(!matches_request(Some(&rule(json!(["*"]), json!(["*"]))), &scale));
     }
 }

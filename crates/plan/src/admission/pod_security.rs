@@ -8,7 +8,7 @@ use serde_json::Value;
 
 mod checks;
 
-pub(crate) use checks::is_own_sysctl;
+pub(crate) use checks::is_safe_sysctl;
 use checks::{BASELINE, RESTRICTED};
 
 /// How much a namespace allows.
@@ -51,10 +51,10 @@ pub struct LevelVersion {
 
 impl LevelVersion {
     /// Allows everything.
-    pub const OPEN: Self = Self { level: Level::Privileged, minor: None };
+    pub const PRIVILEGED: Self = Self { level: Level::Privileged, minor: None };
 
     /// Whether it holds what came with a minor version.
-    fn has(self, minor: u32) -> bool {
+    fn is_at_least(self, minor: u32) -> bool {
         self.minor.is_none_or(|own| own >= minor)
     }
 }
@@ -69,7 +69,7 @@ impl fmt::Display for LevelVersion {
 }
 
 /// Beginning of the labels by which a namespace says what it allows.
-const LABELS: &str = "pod-security.kubernetes.io/";
+const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 const WARN: &str = "pod-security.kubernetes.io/warn";
 const WARN_VERSION: &str = "pod-security.kubernetes.io/warn-version";
@@ -84,13 +84,13 @@ pub fn from_namespace_labels<'a>(
     label: impl Fn(&str) -> Option<&'a str>,
     mode: &str,
 ) -> Result<LevelVersion, (LevelVersion, FieldErrors)> {
-    let (mut standard, errors) = said(&label, mode);
+    let (mut standard, errors) = parse_labels(&label, mode);
     if mode == "warn" && label(WARN).is_none() {
         let enforced = label(ENFORCE).and_then(Level::parse).filter(|level| *level > Level::Privileged);
         if let Some(level) = enforced {
             standard.level = level;
             if label(WARN_VERSION).is_none() {
-                standard.minor = said(&label, "enforce").0.minor;
+                standard.minor = parse_labels(&label, "enforce").0.minor;
             }
         }
     }
@@ -98,29 +98,29 @@ pub fn from_namespace_labels<'a>(
 }
 
 /// What the labels of one mode say, and what is wrong with them.
-fn said<'a>(label: impl Fn(&str) -> Option<&'a str>, mode: &str) -> (LevelVersion, FieldErrors) {
+fn parse_labels<'a>(label: impl Fn(&str) -> Option<&'a str>, mode: &str) -> (LevelVersion, FieldErrors) {
     let mut errors = FieldErrors::new();
     let metadata = FieldPath::new("metadata");
     let path = metadata.child("labels");
-    let (of_level, of_version) = (format!("{LABELS}{mode}"), format!("{LABELS}{mode}-version"));
-    let mut standard = LevelVersion::OPEN;
-    if let Some(text) = label(&of_level) {
+    let (level_key, version_key) = (format!("{LABEL_PREFIX}{mode}"), format!("{LABEL_PREFIX}{mode}-version"));
+    let mut standard = LevelVersion::PRIVILEGED;
+    if let Some(text) = label(&level_key) {
         match Level::parse(text) {
             Some(level) => standard.level = level,
             None => {
-                let why = "must be one of privileged, baseline, restricted";
-                errors.push(FieldError::invalid(path.key(&of_level), text, why));
+                let detail = "must be one of privileged, baseline, restricted";
+                errors.push(FieldError::invalid(path.key(&level_key), text, detail));
                 standard.level = if mode == "enforce" { Level::Restricted } else { Level::Privileged };
             }
         }
     }
-    match label(&of_version) {
+    match label(&version_key) {
         None | Some("latest") => {}
         Some(text) => match text.strip_prefix("v1.").and_then(|minor| minor.parse().ok()) {
             Some(minor) => standard.minor = Some(minor),
             None => {
-                let why = "must be \"latest\" or \"v1.x\"";
-                errors.push(FieldError::invalid(path.key(&of_version), text, why));
+                let detail = "must be \"latest\" or \"v1.x\"";
+                errors.push(FieldError::invalid(path.key(&version_key), text, detail));
             }
         },
     }
@@ -153,9 +153,12 @@ mod tests {
         let standard = from_namespace_labels(good, "enforce").unwrap();
         assert_eq!(standard.to_string(), "baseline:v1.26");
         assert_eq!(from_namespace_labels(good, "warn"), Ok(standard));
-        assert_eq!(from_namespace_labels(good, "audit"), Ok(LevelVersion::OPEN));
+        assert_eq!(from_namespace_labels(good, "audit"), Ok(LevelVersion::PRIVILEGED));
         let quiet = json!({"pod-security.kubernetes.io/enforce": "baseline", "pod-security.kubernetes.io/warn": "privileged"});
-        assert_eq!(from_namespace_labels(|name: &str| quiet[name].as_str(), "warn"), Ok(LevelVersion::OPEN));
+        assert_eq!(
+            from_namespace_labels(|name: &str| quiet[name].as_str(), "warn"),
+            Ok(LevelVersion::PRIVILEGED)
+        );
         let sysctl =
             json!({"spec": {"securityContext": {"sysctls": [{"name": "net.ipv4.ip_local_reserved_ports"}]}}});
         assert_eq!(violations(standard, &sysctl), ["forbidden sysctls (net.ipv4.ip_local_reserved_ports)"]);
@@ -195,7 +198,7 @@ mod tests {
     }
 
     /// A pod that meets the restricted standard, but for what is set in its spec and its container.
-    fn hard(spec: Value, container: Value) -> Value {
+    fn restricted_pod(spec: Value, container: Value) -> Value {
         let mut pod = json!({"spec": {"containers": [{"name": "c", "securityContext": {"runAsNonRoot": true,
             "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
             "seccompProfile": {"type": "RuntimeDefault"}}}]}});
@@ -241,19 +244,21 @@ mod tests {
             ),
         ];
         for (spec, container, told) in rows {
-            let pod = hard(spec, container);
+            let pod = restricted_pod(spec, container);
             let found = violations(latest(Level::Restricted), &pod);
             assert_eq!(found.first().map(String::as_str), told, "{pod}");
             assert!(found.len() <= 1, "{found:?}");
         }
-        let unmasked = hard(json!({"hostUsers": false}), json!({"procMount": "Unmasked"}));
+        let unmasked = restricted_pod(json!({"hostUsers": false}), json!({"procMount": "Unmasked"}));
         assert!(violations(latest(Level::Baseline), &unmasked).is_empty());
     }
 
     #[test]
     fn old_annotations_and_labels_count() {
-        let mut pod =
-            hard(json!({"securityContext": {"seLinuxOptions": {"type": "spc_t", "user": "u"}}}), json!({}));
+        let mut pod = restricted_pod(
+            json!({"securityContext": {"seLinuxOptions": {"type": "spc_t", "user": "u"}}}),
+            json!({}),
+        );
         pod["metadata"]["annotations"] = json!({
             "container.apparmor.security.beta.kubernetes.io/c": "unconfined",
             "container.apparmor.security.beta.kubernetes.io/d": "localhost/x"});

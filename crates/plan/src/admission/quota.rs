@@ -19,7 +19,7 @@ use usage::usage;
 type Amounts = BTreeMap<String, Quantity>;
 
 /// Kinds that quotas also know by their plain plural.
-const PLAIN: [&str; 7] = [
+const LEGACY_COUNTS: [&str; 7] = [
     "configmaps",
     "persistentvolumeclaims",
     "pods",
@@ -39,7 +39,7 @@ fn add(amounts: &mut Amounts, name: impl Into<String>, amount: Quantity) {
 }
 
 /// Whether a quota counts an object at all, by its scopes.
-fn covers(quota: &Value, plural: &str, object: &Value) -> bool {
+fn matches_scopes(quota: &Value, plural: &str, object: &Value) -> bool {
     let scopes =
         list(quota, "/spec/scopes").iter().filter_map(Value::as_str).map(|scope| (scope, "Exists", &[][..]));
     let selected = list(quota, "/spec/scopeSelector/matchExpressions").iter();
@@ -65,7 +65,7 @@ fn covers(quota: &Value, plural: &str, object: &Value) -> bool {
             ("pods", "BestEffort") => is_best_effort(object),
             ("pods", "NotBestEffort") => !is_best_effort(object),
             ("pods", "PriorityClass") => is_selected(&["/spec/priorityClassName"]),
-            ("pods", "CrossNamespacePodAffinity") => reaches_out(object),
+            ("pods", "CrossNamespacePodAffinity") => has_cross_namespace_affinity(object),
             ("persistentvolumeclaims", "VolumeAttributesClass") => is_selected(&VOLUME_ATTRIBUTES),
             _ => false,
         }
@@ -92,7 +92,7 @@ fn is_best_effort(pod: &Value) -> bool {
 }
 
 /// Whether a pod's affinity looks at pods of other namespaces.
-fn reaches_out(pod: &Value) -> bool {
+fn has_cross_namespace_affinity(pod: &Value) -> bool {
     ["podAffinity", "podAntiAffinity"].iter().any(|way| {
         let terms = |sort: &str| {
             list(pod, &format!("/spec/affinity/{way}/{sort}DuringSchedulingIgnoredDuringExecution"))
@@ -113,7 +113,7 @@ fn amounts(value: Option<&Value>) -> Amounts {
 
 /// Whether a quota's status is about what it limits now.
 #[must_use]
-pub fn is_counted(quota: &Value) -> bool {
+pub fn is_status_current(quota: &Value) -> bool {
     amounts(quota.pointer("/spec/hard")) == amounts(quota.pointer("/status/hard"))
 }
 
@@ -129,7 +129,7 @@ pub fn kinds(quota: &Value) -> BTreeSet<(String, String)> {
             return ("resource.k8s.io".to_owned(), "resourceclaims".to_owned());
         }
         let plural = match name {
-            name if PLAIN.contains(&name) => name,
+            name if LEGACY_COUNTS.contains(&name) => name,
             name if name.starts_with("services.") => "services",
             name if name == "requests.storage" || name.contains(STORAGE_CLASS) => "persistentvolumeclaims",
             _ => "pods",
@@ -141,7 +141,7 @@ pub fn kinds(quota: &Value) -> BTreeSet<(String, String)> {
 
 /// The status of a quota that counts `objects` at `now`, each by its group and plural.
 #[must_use]
-pub fn count<'a>(
+pub fn compute_status<'a>(
     quota: &Value,
     objects: impl IntoIterator<Item = (&'a str, &'a str, &'a Value)>,
     now: Timestamp,
@@ -149,30 +149,35 @@ pub fn count<'a>(
     let hard = amounts(quota.pointer("/spec/hard"));
     let mut used: Amounts = hard.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
     for (group, plural, object) in objects {
-        for (name, amount) in share(quota, (group, plural), Some(object), now) {
+        for (name, amount) in scoped_usage(quota, (group, plural), Some(object), now) {
             if let Some(sum) = used.get_mut(&name) {
                 *sum = sum.plus(amount);
             }
         }
     }
-    json!({ "hard": quota.pointer("/spec/hard"), "used": written(&used) })
+    json!({ "hard": quota.pointer("/spec/hard"), "used": to_json(&used) })
 }
 
-fn written(amounts: &Amounts) -> Value {
+fn to_json(amounts: &Amounts) -> Value {
     amounts.iter().map(|(name, amount)| (name.clone(), Value::from(amount.to_string()))).collect()
 }
 
 /// What an object takes of a quota that counts it.
-fn share(quota: &Value, (group, plural): (&str, &str), object: Option<&Value>, now: Timestamp) -> Amounts {
-    let object = object.filter(|object| covers(quota, plural, object));
+fn scoped_usage(
+    quota: &Value,
+    (group, plural): (&str, &str),
+    object: Option<&Value>,
+    now: Timestamp,
+) -> Amounts {
+    let object = object.filter(|object| matches_scopes(quota, plural, object));
     object.map(|object| usage(group, plural, object, now)).unwrap_or_default()
 }
 
 /// Whether an object takes less at `now` than when it was written, so that quotas have to be counted anew: a
 /// pod that should be gone already.
 #[must_use]
-pub fn is_counted_too_high(plural: &str, object: &Value, now: Timestamp) -> bool {
-    plural == "pods" && usage::is_overdue(object, now)
+pub fn is_usage_stale(plural: &str, object: &Value, now: Timestamp) -> bool {
+    plural == "pods" && usage::is_stuck_terminating(object, now)
 }
 
 /// The status of a quota after an object of a kind turned from `old` into `new` at `now`; `None` when that
@@ -188,19 +193,19 @@ pub fn status_after_change(
     now: Timestamp,
 ) -> Result<Option<Value>, String> {
     let hard = amounts(quota.pointer("/spec/hard"));
-    let mut more = share(quota, kind, new, now);
-    for (name, amount) in share(quota, kind, old, now) {
-        let left = more.get(&name).copied().unwrap_or(Quantity::ZERO).minus(amount);
-        more.insert(name, left);
+    let mut delta = scoped_usage(quota, kind, new, now);
+    for (name, amount) in scoped_usage(quota, kind, old, now) {
+        let left = delta.get(&name).copied().unwrap_or(Quantity::ZERO).minus(amount);
+        delta.insert(name, left);
     }
-    more.retain(|name, amount| hard.contains_key(name) && !amount.is_zero());
-    if more.is_empty() {
+    delta.retain(|name, amount| hard.contains_key(name) && !amount.is_zero());
+    if delta.is_empty() {
         return Ok(None);
     }
     let name = meta::name(quota);
     let known = amounts(quota.pointer("/status/hard"));
     let mut used = amounts(quota.pointer("/status/used"));
-    let grown = || more.iter().filter(|(_, amount)| !amount.is_negative());
+    let grown = || delta.iter().filter(|(_, amount)| !amount.is_negative());
     let unknown: Vec<&str> =
         grown().filter(|(name, _)| !known.contains_key(*name)).map(|(name, _)| name.as_str()).collect();
     if !unknown.is_empty() {
@@ -216,21 +221,21 @@ pub fn status_after_change(
             let pairs = over.iter().map(|name| format!("{name}={}", of(amounts, name)));
             pairs.collect::<Vec<_>>().join(",")
         };
-        let (requested, used, limited) = (shown(&more), shown(&used), shown(&hard));
+        let (requested, used, limited) = (shown(&delta), shown(&used), shown(&hard));
         return Err(format!(
             "exceeded quota: {name}, requested: {requested}, used: {used}, limited: {limited}"
         ));
     }
-    more.into_iter().for_each(|(name, amount)| add(&mut used, name, amount));
-    Ok(Some(json!({ "hard": quota.pointer("/status/hard"), "used": written(&used) })))
+    delta.into_iter().for_each(|(name, amount)| add(&mut used, name, amount));
+    Ok(Some(json!({ "hard": quota.pointer("/status/hard"), "used": to_json(&used) })))
 }
 
 /// Why a quota has no use for a new pod: neither it nor its containers say how much they want of what it limits.
 #[must_use]
 pub fn missing_requirements(quota: &Value, pod: &Value) -> Option<String> {
-    let whole = ["/spec/resources/requests", "/spec/resources/limits"];
-    let is_stated = whole.iter().any(|at| !amounts(pod.pointer(at)).is_empty());
-    if is_stated || !covers(quota, "pods", pod) {
+    let pod_level = ["/spec/resources/requests", "/spec/resources/limits"];
+    let has_pod_level = pod_level.iter().any(|at| !amounts(pod.pointer(at)).is_empty());
+    if has_pod_level || !matches_scopes(quota, "pods", pod) {
         return None;
     }
     let hard = amounts(quota.pointer("/spec/hard"));
@@ -250,10 +255,11 @@ pub fn missing_requirements(quota: &Value, pod: &Value) -> Option<String> {
             }
         }
     }
-    let names = |who: &BTreeSet<&str>| who.iter().copied().collect::<Vec<_>>().join(",");
-    let told: Vec<String> = missing.iter().map(|(name, who)| format!("{name} for: {}", names(who))).collect();
-    (!told.is_empty())
-        .then(|| format!("failed quota: {}: must specify {}", meta::name(quota), told.join("; ")))
+    let names = |containers: &BTreeSet<&str>| containers.iter().copied().collect::<Vec<_>>().join(",");
+    let details: Vec<String> =
+        missing.iter().map(|(name, containers)| format!("{name} for: {}", names(containers))).collect();
+    (!details.is_empty())
+        .then(|| format!("failed quota: {}: must specify {}", meta::name(quota), details.join("; ")))
 }
 
 #[cfg(test)]
@@ -274,12 +280,12 @@ mod tests {
         let mut quota =
             json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "2", "requests.cpu": "300m"}}});
         let pods = ("", "pods");
-        assert!(!is_counted(&quota));
+        assert!(!is_status_current(&quota));
         assert_eq!(kinds(&quota).len(), 1);
         let unknown = status_after_change(&quota, pods, None, Some(&pod("200m")), now()).unwrap_err();
         assert_eq!(unknown, "status unknown for quota: q, resources: pods,requests.cpu");
-        quota["status"] = count(&quota, [("", "pods", &pod("200m"))], now());
-        assert!(is_counted(&quota));
+        quota["status"] = compute_status(&quota, [("", "pods", &pod("200m"))], now());
+        assert!(is_status_current(&quota));
         assert_eq!(quota["status"]["used"], json!({"pods": "1", "requests.cpu": "200m"}));
         assert_eq!(
             status_after_change(&quota, pods, None, Some(&pod("200m")), now()).unwrap_err(),
@@ -311,11 +317,11 @@ mod tests {
         let service = json!({"spec": {"type": "NodePort", "ports": [{"port": 80}]}});
         let scoped = json!({"spec": {"scopes": ["BestEffort"]}});
         assert!(
-            !covers(&scoped, "pods", &pod("1"))
-                && covers(&scoped, "pods", &json!({"spec": {"containers": [{}]}}))
+            !matches_scopes(&scoped, "pods", &pod("1"))
+                && matches_scopes(&scoped, "pods", &json!({"spec": {"containers": [{}]}}))
         );
-        assert!(covers(&scoped, "pods", &pod("0")));
-        assert!(!covers(&scoped, "services", &service));
+        assert!(matches_scopes(&scoped, "pods", &pod("0")));
+        assert!(!matches_scopes(&scoped, "services", &service));
     }
 
     #[test]
@@ -323,7 +329,7 @@ mod tests {
         let covers = |plural: &str, scope: &str, operator: &str, object: Value| {
             let selector =
                 json!({"matchExpressions": [{"scopeName": scope, "operator": operator, "values": ["a"]}]});
-            covers(&json!({"spec": {"scopeSelector": selector}}), plural, &object)
+            matches_scopes(&json!({"spec": {"scopeSelector": selector}}), plural, &object)
         };
         // In, NotIn, Exists, DoesNotExist.
         let of = |plural: &str, scope: &str, object: Value| {

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use coracle_api::csr::{RequestedIdentity, requested};
+use coracle_api::csr::{RequestedIdentity, parse_identity};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
@@ -30,9 +30,9 @@ const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// Certificates by which nodes are servers.
 const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
 /// The group of nodes.
-const NODES: &str = "system:nodes";
+const NODES_GROUP: &str = "system:nodes";
 /// Beginning of the names of nodes' users.
-const NODE: &str = "system:node:";
+const NODE_USER_PREFIX: &str = "system:node:";
 /// Names that a node may not have: those of the API server, which the same authority signs for.
 const RESERVED: [&str; 2] = ["localhost", "kubernetes"];
 /// Lifetime of a certificate unless a shorter one is asked for, in seconds.
@@ -40,13 +40,13 @@ pub const LIFETIME_S: i64 = 365 * 24 * 60 * 60;
 /// On a Node that was created for a request: the name of the request.
 const CREATED_FOR: &str = "coracle.dev/created-for-request";
 /// How long a request is kept after it was decided.
-const DECIDED_FOR: SignedDuration = SignedDuration::from_hours(1);
+const DECIDED_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// How long a request waits for a decision.
-const PENDING_FOR: SignedDuration = SignedDuration::from_hours(24);
+const PENDING_TTL: SignedDuration = SignedDuration::from_hours(24);
 
 /// What is to be signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Signing {
+pub struct SigningParams {
     /// Whether the certificate proves a client.
     pub client: bool,
     /// Whether it serves.
@@ -74,12 +74,13 @@ pub struct Snapshot {
 /// anybody's approval; `None` where somebody must decide.
 #[must_use]
 pub fn auto_approval_subresource(request: &CertificateSigningRequest) -> Option<&'static str> {
-    let wanted = read(request).ok()?;
-    let is_own = request.spec.username.as_deref() == Some(&*wanted.user);
-    if is_decided(request) || node_errors(request, &wanted).is_some() {
+    let identity = requested_identity(request).ok()?;
+    let is_own = request.spec.username.as_deref() == Some(&*identity.user);
+    if is_decided(request) || node_errors(request, &identity).is_some() {
         return None;
     }
-    let is_named_alone = !wanted.has_addresses && wanted.dns_names == [wanted.user.strip_prefix(NODE)?];
+    let is_named_alone =
+        !identity.has_addresses && identity.dns_names == [identity.user.strip_prefix(NODE_USER_PREFIX)?];
     match request.spec.signer_name.as_str() {
         NODE_CLIENT if is_own => Some("selfnodeclient"),
         NODE_CLIENT => Some("nodeclient"),
@@ -93,35 +94,41 @@ pub fn auto_approval_subresource(request: &CertificateSigningRequest) -> Option<
 ///
 /// # Errors
 /// Why its signer refuses.
-pub fn signing(request: &CertificateSigningRequest, node: Option<&Node>) -> Result<Option<Signing>, String> {
-    if !is_to_sign(request) {
+pub fn signing(
+    request: &CertificateSigningRequest,
+    node: Option<&Node>,
+) -> Result<Option<SigningParams>, String> {
+    if !needs_signing(request) {
         return Ok(None);
     }
     let usages = request.spec.usages.clone().unwrap_or_default();
     let uses = |usage: &str| usages.iter().any(|one| one == usage);
-    let refused = match request.spec.signer_name.as_str() {
+    let rejection = match request.spec.signer_name.as_str() {
         CLIENT => (!uses("client auth") || uses("server auth"))
             .then(|| "only usage client auth is signed".to_owned()),
-        NODE_CLIENT | NODE_SERVER => node_errors(request, &read(request)?),
+        NODE_CLIENT | NODE_SERVER => node_errors(request, &requested_identity(request)?),
         _ => return Ok(None),
     };
-    if let Some(why) = refused {
-        return Err(why);
+    if let Some(message) = rejection {
+        return Err(message);
     }
-    let asked = request.spec.expiration_seconds.map_or(LIFETIME_S, i64::from);
-    let lifetime_s = asked.clamp(600, LIFETIME_S);
+    let requested_s = request.spec.expiration_seconds.map_or(LIFETIME_S, i64::from);
+    let lifetime_s = requested_s.clamp(600, LIFETIME_S);
     let node_uid = node_uid(request, node);
     if node_uid.is_none() && request.spec.signer_name == NODE_CLIENT {
         return Ok(None);
     }
-    Ok(Some(Signing { client: uses("client auth"), server: uses("server auth"), lifetime_s, node_uid }))
+    Ok(Some(SigningParams { client: uses("client auth"), server: uses("server auth"), lifetime_s, node_uid }))
 }
 
 /// Whether a request is approved and has no certificate yet.
 #[must_use]
-pub fn is_to_sign(request: &CertificateSigningRequest) -> bool {
+pub fn needs_signing(request: &CertificateSigningRequest) -> bool {
     let is_done = request.status.as_ref().is_some_and(|status| status.certificate.is_some());
-    !is_done && has(request, "Approved") && !has(request, "Failed") && !has(request, "Denied")
+    !is_done
+        && has_condition(request, "Approved")
+        && !has_condition(request, "Failed")
+        && !has_condition(request, "Denied")
 }
 
 /// The uid that a node's certificate is bound to. A node that renews keeps the one that it has shown: a request that it
@@ -130,13 +137,13 @@ fn node_uid(request: &CertificateSigningRequest, node: Option<&Node>) -> Option<
     if request.spec.signer_name == CLIENT {
         return None;
     }
-    let is_own = request.spec.username == Some(read(request).ok()?.user);
-    let shown = request.spec.uid.clone().filter(|uid| is_own && !uid.is_empty());
-    shown.or_else(|| node?.metadata.uid.clone())
+    let is_own = request.spec.username == Some(requested_identity(request).ok()?.user);
+    let presented = request.spec.uid.clone().filter(|uid| is_own && !uid.is_empty());
+    presented.or_else(|| node?.metadata.uid.clone())
 }
 
 /// Whether a Node is somebody's. One that was created for a join that broke off is not.
-fn is_taken(node: &Node) -> bool {
+fn is_registered(node: &Node) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     object::annotation(&node.metadata, CREATED_FOR).is_none()
         || info.is_some_and(|info| !info.kubelet_version.is_empty())
@@ -144,7 +151,7 @@ fn is_taken(node: &Node) -> bool {
 
 /// The Node that an approved request waits for.
 fn missing_node(request: &CertificateSigningRequest) -> Option<Node> {
-    let waits = is_to_sign(request) && request.spec.signer_name == NODE_CLIENT;
+    let waits = needs_signing(request) && request.spec.signer_name == NODE_CLIENT;
     let name = node_of(request).filter(|_| waits && node_uid(request, None).is_none())?;
     let annotations = [(CREATED_FOR.to_owned(), object::name(&request.metadata).to_owned())];
     let metadata =
@@ -155,32 +162,32 @@ fn missing_node(request: &CertificateSigningRequest) -> Option<Node> {
 /// The node that a request would make its bearer.
 #[must_use]
 pub fn node_of(request: &CertificateSigningRequest) -> Option<String> {
-    read(request).ok()?.user.strip_prefix(NODE).map(str::to_owned)
+    requested_identity(request).ok()?.user.strip_prefix(NODE_USER_PREFIX).map(str::to_owned)
 }
 
-fn read(request: &CertificateSigningRequest) -> Result<RequestedIdentity, String> {
+fn requested_identity(request: &CertificateSigningRequest) -> Result<RequestedIdentity, String> {
     let text = serde_json::to_value(&request.spec.request).map_err(|e| e.to_string())?;
-    requested(text.as_str().unwrap_or_default())
+    parse_identity(text.as_str().unwrap_or_default())
 }
 
 /// What a node's certificate may not be.
-fn node_errors(request: &CertificateSigningRequest, wanted: &RequestedIdentity) -> Option<String> {
+fn node_errors(request: &CertificateSigningRequest, identity: &RequestedIdentity) -> Option<String> {
     let is_server = request.spec.signer_name == NODE_SERVER;
-    if wanted.user.strip_prefix(NODE).is_none_or(str::is_empty) {
-        return Some(format!("subject common name does not begin with {NODE:?}"));
+    if identity.user.strip_prefix(NODE_USER_PREFIX).is_none_or(str::is_empty) {
+        return Some(format!("subject common name does not begin with {NODE_USER_PREFIX:?}"));
     }
-    if wanted.groups != [NODES] {
-        return Some(format!("subject organization is not {NODES}"));
+    if identity.groups != [NODES_GROUP] {
+        return Some(format!("subject organization is not {NODES_GROUP}"));
     }
-    let has_hosts = wanted.has_addresses || !wanted.dns_names.is_empty();
+    let has_hosts = identity.has_addresses || !identity.dns_names.is_empty();
     let is_reserved = |name: &String| RESERVED.contains(&name.split('.').next().unwrap_or_default());
-    if is_server && (wanted.has_other_names || !has_hosts) {
+    if is_server && (identity.has_other_names || !has_hosts) {
         return Some("a DNS or IP subjectAltName is required, and no others are allowed".to_owned());
     }
-    if is_server && wanted.dns_names.iter().any(is_reserved) {
+    if is_server && identity.dns_names.iter().any(is_reserved) {
         return Some("a node cannot have a name of the API server".to_owned());
     }
-    if !is_server && (wanted.has_other_names || has_hosts) {
+    if !is_server && (identity.has_other_names || has_hosts) {
         return Some("DNS, IP, email and URI subjectAltNames are not allowed".to_owned());
     }
     let needed = if is_server { "server auth" } else { "client auth" };
@@ -200,12 +207,12 @@ fn condition<'a>(
     conditions.into_iter().flatten().find(|one| one.type_ == kind)
 }
 
-fn has(request: &CertificateSigningRequest, kind: &str) -> bool {
+fn has_condition(request: &CertificateSigningRequest, kind: &str) -> bool {
     condition(request, kind).is_some()
 }
 
 fn is_decided(request: &CertificateSigningRequest) -> bool {
-    has(request, "Approved") || has(request, "Denied")
+    has_condition(request, "Approved") || has_condition(request, "Denied")
 }
 
 /// The same request with one more condition.
@@ -236,8 +243,8 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let request = &snapshot.request;
     let decided = ["Approved", "Denied", "Failed"].into_iter().filter_map(|kind| condition(request, kind));
     let decided = decided.filter_map(|one| one.last_update_time.as_ref()).map(|time| time.0).max();
-    let made = request.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
-    let end = decided.map_or(made.saturating_add(PENDING_FOR), |time| time.saturating_add(DECIDED_FOR));
+    let created_at = request.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
+    let end = decided.map_or(created_at.saturating_add(PENDING_TTL), |time| time.saturating_add(DECIDED_TTL));
     let Ok(end) = end else { return plan };
     if now >= end {
         plan.write(Write::delete(&**request));
@@ -251,17 +258,17 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             status.certificate = Some(ByteString(certificate.clone().into_bytes()));
             plan.write(Write::update_status(&signed));
         }
-        (Some(Err(why)), _) => {
-            let failed = with_condition(request, "Failed", "SignerValidationFailure", why.clone(), now);
+        (Some(Err(message)), _) => {
+            let failed = with_condition(request, "Failed", "SignerValidationFailure", message.clone(), now);
             plan.write(Write::update_status(&failed));
         }
         // An invitation is for new nodes: it must not make its bearer one that is there.
-        (None, Some("nodeclient")) if snapshot.node.as_deref().is_some_and(is_taken) => {
+        (None, Some("nodeclient")) if snapshot.node.as_deref().is_some_and(is_registered) => {
             plan.note(Reason::NodeExists)
         }
-        (None, Some(right)) if snapshot.is_allowed => {
-            let why = format!("its author may create certificatesigningrequests/{right}");
-            let approved = with_condition(request, "Approved", "AutoApproved", why, now);
+        (None, Some(subresource)) if snapshot.is_allowed => {
+            let message = format!("its author may create certificatesigningrequests/{subresource}");
+            let approved = with_condition(request, "Approved", "AutoApproved", message, now);
             plan.write(Write::update_part(&approved, WrittenPart::Approval));
         }
         (None, _) => {
@@ -343,7 +350,7 @@ mod tests {
 
         let mut node = missing_node(&joining).unwrap();
         node.metadata.uid = Some("new".into());
-        assert!(!is_taken(&node), "a join that broke off can be repeated");
+        assert!(!is_registered(&node), "a join that broke off can be repeated");
         let bound = |request| signing(request, Some(&node)).unwrap().unwrap().node_uid;
         assert_eq!(bound(&joining).as_deref(), Some("new"));
         let mut left_behind = Arc::unwrap_or_clone(request(NODE_CLIENT, "system:node:n1", PLAIN, approved));
@@ -355,22 +362,22 @@ mod tests {
     #[test]
     fn what_is_approved_is_signed_once_and_then_goes() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True", "lastUpdateTime": "1970-01-01T00:00:09Z"}]});
-        let asked = request(NODE_SERVER, "system:node:n1", NAMED, approved.clone());
-        let wanted = Signing { client: false, server: true, lifetime_s: LIFETIME_S, node_uid: None };
-        assert_eq!(signing(&asked, None), Ok(Some(wanted)));
+        let requested_s = request(NODE_SERVER, "system:node:n1", NAMED, approved.clone());
+        let identity = SigningParams { client: false, server: true, lifetime_s: LIFETIME_S, node_uid: None };
+        assert_eq!(signing(&requested_s, None), Ok(Some(identity)));
         assert!(matches!(signing(&request(NODE_SERVER, "ann", WIDE, approved.clone()), None), Ok(Some(_))));
         assert!(signing(&request(NODE_SERVER, "ann", PLAIN, approved.clone()), None).is_err());
         assert!(signing(&request(NODE_CLIENT, "ann", WIDE, approved.clone()), None).is_err());
         assert_eq!(signing(&request("example.com/signer", "ann", WIDE, approved), None), Ok(None));
-        let signed = plan(&snapshot(asked.clone(), Some(Ok("PEM".into()))), at(10));
+        let signed = plan(&snapshot(requested_s.clone(), Some(Ok("PEM".into()))), at(10));
         let Some(Write::Update { part: WrittenPart::Status, object, .. }) = signed.writes().next() else {
             panic!()
         };
         assert_eq!(object["status"]["certificate"], "UEVN");
-        let failed = plan(&snapshot(asked.clone(), Some(Err("no".into()))), at(10));
+        let failed = plan(&snapshot(requested_s.clone(), Some(Err("no".into()))), at(10));
         let Some(Write::Update { object, .. }) = failed.writes().next() else { panic!() };
         assert_eq!(object["status"]["conditions"][1]["type"], "Failed");
-        let old = plan(&snapshot(asked, None), at(2 * 3600));
+        let old = plan(&snapshot(requested_s, None), at(2 * 3600));
         assert!(matches!(old.writes().next(), Some(Write::Delete { .. })));
     }
 }

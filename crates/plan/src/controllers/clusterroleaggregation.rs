@@ -34,8 +34,9 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     others.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
     let (mut rules, mut seen) = (Vec::new(), HashSet::new());
     for selector in aggregation.cluster_role_selectors.iter().flatten() {
-        let chosen = others.iter().filter(|other| object::selects(selector, other.metadata.labels.as_ref()));
-        for rule in chosen.flat_map(|other| other.rules.iter().flatten()) {
+        let selected =
+            others.iter().filter(|other| object::selects(selector, other.metadata.labels.as_ref()));
+        for rule in selected.flat_map(|other| other.rules.iter().flatten()) {
             if seen.insert(json!(rule).to_string()) {
                 rules.push(rule.clone());
             }

@@ -52,18 +52,18 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         snapshot.jobs.iter().map(|job| &**job).filter(|job| outcome(job).is_none()).collect();
     status.active =
         (!running.is_empty()).then(|| running.iter().map(|job| object::reference(*job)).collect());
-    note_ends(snapshot, &old, &mut status, &mut plan);
+    record_finished_jobs(snapshot, &old, &mut status, &mut plan);
     prune(snapshot, spec, &mut plan);
-    let mut work = Vec::new();
+    let mut writes = Vec::new();
     if spec.suspend != Some(true) {
-        start(snapshot, spec, &running, &mut status, now, &mut work, &mut plan);
+        start_due_job(snapshot, spec, &running, &mut status, now, &mut writes, &mut plan);
     }
     // The Job first: a time that is noted as done and was not would be lost, while one that is
     // done and not noted meets its Job's name.
-    for write in work {
+    for write in writes {
         plan.write(write);
     }
-    if !same_facts(&status, &old) {
+    if !is_same_status(&status, &old) {
         let mut changed = CronJob::clone(cron_job);
         changed.status = Some(status);
         plan.write(Write::update_status(&changed));
@@ -72,7 +72,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
 }
 
 /// Whether two statuses tell the same. References differ with each version of a Job.
-fn same_facts(a: &CronJobStatus, b: &CronJobStatus) -> bool {
+fn is_same_status(a: &CronJobStatus, b: &CronJobStatus) -> bool {
     let uids = |status: &CronJobStatus| -> Vec<Option<String>> {
         status.active.iter().flatten().map(|one| one.uid.clone()).collect()
     };
@@ -84,12 +84,17 @@ fn same_facts(a: &CronJobStatus, b: &CronJobStatus) -> bool {
 /// How a Job ended, if it has: `Complete` or `Failed`.
 fn outcome(job: &Job) -> Option<&str> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
-    let ended = |kind: &str| matches!(kind, "Complete" | "Failed");
-    conditions.iter().find(|one| ended(&one.type_) && one.status == "True").map(|one| one.type_.as_str())
+    let finished = |kind: &str| matches!(kind, "Complete" | "Failed");
+    conditions.iter().find(|one| finished(&one.type_) && one.status == "True").map(|one| one.type_.as_str())
 }
 
 /// Tells of Jobs that have ended since the last plan.
-fn note_ends(snapshot: &Snapshot, old: &CronJobStatus, status: &mut CronJobStatus, plan: &mut Plan) {
+fn record_finished_jobs(
+    snapshot: &Snapshot,
+    old: &CronJobStatus,
+    status: &mut CronJobStatus,
+    plan: &mut Plan,
+) {
     let regarding = || object::reference(&*snapshot.cron_job);
     for known in old.active.iter().flatten() {
         let job = snapshot.jobs.iter().find(|job| job.metadata.uid == known.uid);
@@ -106,8 +111,9 @@ fn note_ends(snapshot: &Snapshot, old: &CronJobStatus, status: &mut CronJobStatu
             }
         }
     }
-    let ends = snapshot.jobs.iter().filter(|job| outcome(job) == Some("Complete"));
-    let last = ends.filter_map(|job| job.status.as_ref()?.completion_time.clone()).max_by_key(|time| time.0);
+    let completed = snapshot.jobs.iter().filter(|job| outcome(job) == Some("Complete"));
+    let last =
+        completed.filter_map(|job| job.status.as_ref()?.completion_time.clone()).max_by_key(|time| time.0);
     let newer = |last: &Time| status.last_successful_time.as_ref().is_none_or(|known| known.0 < last.0);
     if let Some(last) = last.filter(newer) {
         status.last_successful_time = Some(last);
@@ -121,17 +127,18 @@ fn prune(snapshot: &Snapshot, spec: &CronJobSpec, plan: &mut Plan) {
         ("Failed", spec.failed_jobs_history_limit.unwrap_or(FAILED_KEPT)),
     ];
     for (kind, limit) in limits {
-        let ended = snapshot.jobs.iter().filter(|job| outcome(job) == Some(kind));
-        let mut ended: Vec<&Arc<Job>> = ended.filter(|job| !object::is_deleting(&job.metadata)).collect();
-        ended.sort_by_key(|job| {
+        let finished = snapshot.jobs.iter().filter(|job| outcome(job) == Some(kind));
+        let mut finished: Vec<&Arc<Job>> =
+            finished.filter(|job| !object::is_deleting(&job.metadata)).collect();
+        finished.sort_by_key(|job| {
             let started = job.status.as_ref().and_then(|status| status.start_time.as_ref());
             (
                 started.or(job.metadata.creation_timestamp.as_ref()).map(|time| time.0),
                 job.metadata.name.clone(),
             )
         });
-        let surplus = ended.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
-        for job in ended.into_iter().take(surplus) {
+        let surplus = finished.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
+        for job in finished.into_iter().take(surplus) {
             plan.write(delete(&snapshot.cron_job, job));
         }
     }
@@ -140,19 +147,19 @@ fn prune(snapshot: &Snapshot, spec: &CronJobSpec, plan: &mut Plan) {
 fn delete(cron_job: &CronJob, job: &Job) -> Write {
     Write::delete(job).with_events(OutcomeEvents {
         regarding: object::reference(cron_job),
-        done: ("SuccessfulDelete", "Deleted job "),
+        succeeded: ("SuccessfulDelete", "Deleted job "),
         failed: ("FailedDelete", "Deleted job: "),
     })
 }
 
 /// Makes the Job that is due, if one is, and asks to be called when the next will be.
-fn start(
+fn start_due_job(
     snapshot: &Snapshot,
     spec: &CronJobSpec,
     running: &[&Job],
     status: &mut CronJobStatus,
     now: Timestamp,
-    work: &mut Vec<Write>,
+    writes: &mut Vec<Write>,
     plan: &mut Plan,
 ) {
     let cron_job = &*snapshot.cron_job;
@@ -161,8 +168,11 @@ fn start(
     };
     let schedule = match Schedule::parse(&spec.schedule) {
         Ok(schedule) => schedule,
-        Err(why) => {
-            return warn("UnparseableSchedule", format!("unparseable schedule: {:?} : {why}", spec.schedule));
+        Err(error) => {
+            return warn(
+                "UnparseableSchedule",
+                format!("unparseable schedule: {:?} : {error}", spec.schedule),
+            );
         }
     };
     let zone = match spec.time_zone.as_deref().filter(|name| !name.is_empty()) {
@@ -203,14 +213,14 @@ fn start(
         return;
     }
     if policy == "Replace" {
-        work.extend(running.iter().map(|job| delete(cron_job, job)));
+        writes.extend(running.iter().map(|job| delete(cron_job, job)));
         status.active = None;
     }
     let job = job(cron_job, spec, &name, at, &zone);
     status.last_schedule_time = Some(Time(at));
-    work.push(Write::create(&job).with_events(OutcomeEvents {
+    writes.push(Write::create(&job).with_events(OutcomeEvents {
         regarding: object::reference(cron_job),
-        done: ("SuccessfulCreate", "Created job "),
+        succeeded: ("SuccessfulCreate", "Created job "),
         failed: ("FailedCreate", "Error creating job: "),
     }));
 }

@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 
-use super::history::{self, History, Subject};
+use super::history::{self, History, RevisionOwner};
 use super::replicaset;
 use crate::action::{Action, OutcomeEvents, Plan, Severity, Write};
 use crate::object;
@@ -31,7 +31,7 @@ pub const REVISION_LABEL: &str = "controller-revision-hash";
 const BURST_PODS_MAX: usize = 250;
 /// How old a failed pod has to be before another takes its place, in seconds, so that pods that
 /// fail at once are not made all the time.
-const FAILED_PAUSE_S: i64 = 10;
+const FAILED_BACKOFF_S: i64 = 10;
 
 /// What a DaemonSet's decision depends on.
 #[derive(Clone, Debug, Default)]
@@ -82,10 +82,10 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         plan.event(object::reference(set), Severity::Warning, "SelectingAll", message);
         return plan;
     }
-    let may_adopt = |pod: &Pod| !object::is_finished(pod) && node::of(pod).is_some();
+    let may_adopt = |pod: &Pod| !object::is_finished(pod) && node::target_node(pod).is_some();
     let pods = object::claim_pods(set, &spec.selector, &snapshot.pods, may_adopt, &[], &mut plan);
     let status = set.status.clone().unwrap_or_default();
-    let subject = Subject {
+    let subject = RevisionOwner {
         owner: set,
         selector: &spec.selector,
         template: &spec.template,
@@ -94,27 +94,27 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     };
     let history = History::ensure_revision(&subject, &snapshot.revisions, &mut plan);
     let cx = Cx { set, spec, hash: history::hash_of(&history.update), now };
-    let daemon = cx.daemon();
-    let (places, homeless) = places(&snapshot.nodes, &pods, &daemon);
+    let pod_spec = cx.pod_spec();
+    let (node_pods, stranded) = group_by_node(&snapshot.nodes, &pods, &pod_spec);
 
-    let mut work = cx.manage(&places, &mut plan);
-    if work.is_empty() {
-        work = cx.roll(&places, &mut plan);
+    let mut changes = cx.manage(&node_pods, &mut plan);
+    if changes.is_empty() {
+        changes = cx.rolling_update(&node_pods, &mut plan);
     }
-    let next = status::of(&cx, &places, history.collisions, &mut plan);
-    let quiet = work.is_empty() || status.observed_generation != next.observed_generation;
+    let next = status::compute(&cx, &node_pods, history.collisions, &mut plan);
+    let quiet = changes.is_empty() || status.observed_generation != next.observed_generation;
     if quiet && set.status.as_ref() != Some(&next) {
         let mut changed = DaemonSet::clone(set);
         changed.status = Some(next);
         plan.write(Write::update_status(&changed));
     }
-    if work.is_empty() {
+    if changes.is_empty() {
         let in_use: BTreeSet<&str> = pods.iter().filter_map(|pod| hash_of(pod)).collect();
         history.prune(&in_use, spec.revision_history_limit, &mut plan);
     }
-    let mut writes = cx.writes(&work, &daemon);
+    let mut writes = cx.writes(&changes, &pod_spec);
     // Nobody is left there to end them and say so.
-    writes.extend(homeless.into_iter().map(|pod| {
+    writes.extend(stranded.into_iter().map(|pod| {
         let mut delete = Write::delete(pod);
         if let Write::Delete { grace_s, .. } = &mut delete {
             *grace_s = Some(0);
@@ -128,60 +128,60 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
 }
 
 /// The pods by node, the oldest first, and those whose node is no more.
-fn places<'a>(
+fn group_by_node<'a>(
     nodes: &'a [Arc<Node>],
     pods: &[&'a Pod],
-    daemon: &PodSpec,
+    pod_spec: &PodSpec,
 ) -> (Vec<NodePods<'a>>, Vec<&'a Pod>) {
     let mut by_node: BTreeMap<&str, Vec<&Pod>> = BTreeMap::new();
     for pod in pods {
-        by_node.entry(node::of(pod).unwrap_or_default()).or_default().push(pod);
+        by_node.entry(node::target_node(pod).unwrap_or_default()).or_default().push(pod);
     }
-    let places = nodes.iter().map(|node| {
+    let node_pods = nodes.iter().map(|node| {
         let mut pods = by_node.remove(object::name(&node.metadata)).unwrap_or_default();
         pods.sort_by_key(|pod| {
             (pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.metadata.name.clone())
         });
-        NodePods { node, fit: node::fit(daemon, node), pods }
+        NodePods { node, fit: node::fit(pod_spec, node), pods }
     });
-    (places.collect(), by_node.into_values().flatten().collect())
+    (node_pods.collect(), by_node.into_values().flatten().collect())
 }
 
 impl<'a> Cx<'a> {
     /// What the set's pods are made from, but for their node.
-    fn daemon(&self) -> PodSpec {
+    fn pod_spec(&self) -> PodSpec {
         let mut spec = self.spec.template.spec.clone().unwrap_or_default();
-        node::tolerate_trouble(&mut spec);
+        node::add_daemon_tolerations(&mut spec);
         spec
     }
 
     /// One pod where there is to be one, none elsewhere.
-    fn manage(&self, places: &[NodePods<'a>], plan: &mut Plan) -> PodChanges<'a> {
-        let mut work = PodChanges::default();
-        for place in places {
-            if !place.fit.may_stay {
-                work.delete.extend(place.pods.iter().filter(|pod| !object::is_deleting(&pod.metadata)));
+    fn manage(&self, node_pods: &[NodePods<'a>], plan: &mut Plan) -> PodChanges<'a> {
+        let mut changes = PodChanges::default();
+        for entry in node_pods {
+            if !entry.fit.may_keep_running {
+                changes.delete.extend(entry.pods.iter().filter(|pod| !object::is_deleting(&pod.metadata)));
                 continue;
             }
-            if place.pods.is_empty() {
-                work.create.extend(place.fit.takes.then_some(place.node));
+            if entry.pods.is_empty() {
+                changes.create.extend(entry.fit.should_run.then_some(entry.node));
                 continue;
             }
-            for pod in place.pods.iter().copied().filter(|pod| object::is_finished(pod)) {
-                self.replace_finished(pod, &mut work, plan);
+            for pod in entry.pods.iter().copied().filter(|pod| object::is_finished(pod)) {
+                self.replace_finished(pod, &mut changes, plan);
             }
-            let running: Vec<&Pod> = place.running().collect();
-            work.delete.extend(self.surplus(&running, plan));
+            let running: Vec<&Pod> = entry.active().collect();
+            changes.delete.extend(self.surplus(&running, plan));
         }
-        work
+        changes
     }
 
-    fn replace_finished(&self, pod: &'a Pod, work: &mut PodChanges<'a>, plan: &mut Plan) {
+    fn replace_finished(&self, pod: &'a Pod, changes: &mut PodChanges<'a>, plan: &mut Plan) {
         if object::is_deleting(&pod.metadata) {
             return;
         }
-        let made = pod.metadata.creation_timestamp.as_ref().map_or(Timestamp::MIN, |time| time.0);
-        let at = object::after(made, FAILED_PAUSE_S);
+        let created_at = pod.metadata.creation_timestamp.as_ref().map_or(Timestamp::MIN, |time| time.0);
+        let at = object::after(created_at, FAILED_BACKOFF_S);
         if at > self.now {
             plan.requeue(at);
             return;
@@ -190,34 +190,32 @@ impl<'a> Cx<'a> {
             "Failed" => ("FailedDaemonPod", "failed"),
             _ => ("SucceededDaemonPod", "succeeded"),
         };
-        let node = node::of(pod).unwrap_or_default();
+        let node = node::target_node(pod).unwrap_or_default();
         let message = format!("Found {word} daemon pod {} on node {node}", object::name(&pod.metadata));
         plan.event(object::reference(self.set), Severity::Warning, reason, message);
-        work.delete.push(pod);
+        changes.delete.push(pod);
     }
 
-    fn writes(&self, work: &PodChanges<'a>, daemon: &PodSpec) -> Vec<Write> {
-        let told = |done: (&'static str, &'static str), failed: (&'static str, &'static str)| OutcomeEvents {
-            regarding: object::reference(self.set),
-            done,
-            failed,
+    fn writes(&self, changes: &PodChanges<'a>, pod_spec: &PodSpec) -> Vec<Write> {
+        let events = |succeeded: (&'static str, &'static str), failed: (&'static str, &'static str)| {
+            OutcomeEvents { regarding: object::reference(self.set), succeeded, failed }
         };
-        let deleted = told(("SuccessfulDelete", "Deleted pod: "), ("FailedDelete", "Error deleting: "));
-        let created = told(("SuccessfulCreate", "Created pod: "), ("FailedCreate", "Error creating: "));
-        let deletions = work.delete.iter().map(|pod| Write::delete(*pod).with_events(deleted.clone()));
-        let creations = work
+        let deleted = events(("SuccessfulDelete", "Deleted pod: "), ("FailedDelete", "Error deleting: "));
+        let created = events(("SuccessfulCreate", "Created pod: "), ("FailedCreate", "Error creating: "));
+        let deletions = changes.delete.iter().map(|pod| Write::delete(*pod).with_events(deleted.clone()));
+        let creations = changes
             .create
             .iter()
-            .map(|node| Write::create(&self.pod(daemon, node)).with_events(created.clone()));
+            .map(|node| Write::create(&self.pod(pod_spec, node)).with_events(created.clone()));
         deletions.chain(creations).take(BURST_PODS_MAX).collect()
     }
 
-    fn pod(&self, daemon: &PodSpec, node: &Node) -> Pod {
+    fn pod(&self, pod_spec: &PodSpec, node: &Node) -> Pod {
         let owner = object::controller_reference(self.set);
         let mut pod = replicaset::pod_from(&self.spec.template, &self.set.metadata, owner);
         let labels = pod.metadata.labels.get_or_insert_default();
         labels.insert(REVISION_LABEL.to_owned(), self.hash.to_owned());
-        let mut spec = daemon.clone();
+        let mut spec = pod_spec.clone();
         node::pin_to_node(&mut spec, object::name(&node.metadata));
         pod.spec = Some(spec);
         pod
@@ -241,7 +239,7 @@ impl<'a> Cx<'a> {
 
 impl<'a> NodePods<'a> {
     /// Pods that neither have ended nor are to.
-    fn running(&self) -> impl Iterator<Item = &'a Pod> {
+    fn active(&self) -> impl Iterator<Item = &'a Pod> {
         self.pods.iter().copied().filter(|pod| object::is_active(pod))
     }
 }

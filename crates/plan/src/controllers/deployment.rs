@@ -102,16 +102,16 @@ fn claim(snapshot: &Snapshot, plan: &mut Plan) -> Claimed {
 
 /// A ReplicaSet as this plan leaves it.
 #[derive(Clone, Debug)]
-struct Member {
+struct PlannedSet {
     set: ReplicaSet,
     /// The size it had; `None` if the plan makes it.
-    was: Option<i32>,
+    old_size: Option<i32>,
     changed: bool,
 }
 
-impl Member {
+impl PlannedSet {
     fn existing(set: &ReplicaSet) -> Self {
-        Member { set: set.clone(), was: Some(size(set)), changed: false }
+        PlannedSet { set: set.clone(), old_size: Some(size(set)), changed: false }
     }
 
     fn size(&self) -> i32 {
@@ -141,12 +141,12 @@ impl Member {
     /// The write that this plan makes of it, if any, and its event.
     fn write(&self, regarding: ObjectReference, plan: &mut Plan) {
         let name = object::name(&self.set.metadata);
-        if self.was.is_none() {
+        if self.old_size.is_none() {
             plan.write(Write::create(&self.set));
         } else if self.changed {
             plan.write(Write::update(&self.set));
         }
-        let (was, is) = (self.was.unwrap_or(0), self.size());
+        let (was, is) = (self.old_size.unwrap_or(0), self.size());
         if was != is {
             let direction = if is > was { "up" } else { "down" };
             let message = format!("Scaled {direction} replica set {name} from {was} to {is}");
@@ -191,12 +191,12 @@ impl Limits {
     }
 
     /// The most pods there may be.
-    fn most(self) -> i32 {
+    fn max_replicas(self) -> i32 {
         if self.desired == 0 { 0 } else { self.desired.saturating_add(self.surge) }
     }
 
     /// The fewest available pods there may be.
-    fn fewest_available(self) -> i32 {
+    fn min_available(self) -> i32 {
         self.desired - self.unavailable
     }
 }

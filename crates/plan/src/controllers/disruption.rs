@@ -24,7 +24,7 @@ use crate::reason::Reason;
 
 /// How long an evicted pod may take to show a deletion before the eviction counts as failed, in
 /// seconds (kube-controller-manager's).
-const EVICTION_S: i64 = 120;
+const DELETION_TIMEOUT_S: i64 = 120;
 /// The only condition of a budget.
 const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
@@ -63,33 +63,34 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         return plan;
     };
     let selects = |pod: &&Pod| {
-        spec.selector.as_ref().is_some_and(|wants| object::selects(wants, pod.metadata.labels.as_ref()))
+        spec.selector.as_ref().is_some_and(|selector| object::selects(selector, pod.metadata.labels.as_ref()))
     };
     let pods: Vec<&Pod> = snapshot.pods.iter().map(|pod| &**pod).filter(selects).collect();
     let old = budget.status.clone().unwrap_or_default();
     let disrupted = still_disrupted(&old, &pods, now, &mut plan);
-    let mut next = match wanted(spec, &pods, &snapshot.scales) {
-        Ok(wanted) => {
+    let mut next = match desired_pods(spec, &pods, &snapshot.scales) {
+        Ok(desired) => {
             let healthy = pods.iter().filter(|pod| is_healthy(pod, &disrupted)).count();
             let healthy = i32::try_from(healthy).unwrap_or(i32::MAX);
-            let spare = if wanted.expected > 0 { healthy.saturating_sub(wanted.healthy).max(0) } else { 0 };
+            let allowed =
+                if desired.expected > 0 { healthy.saturating_sub(desired.healthy).max(0) } else { 0 };
             PodDisruptionBudgetStatus {
                 current_healthy: Some(healthy),
-                desired_healthy: Some(wanted.healthy),
-                expected_pods: Some(wanted.expected),
-                disruptions_allowed: Some(spare),
-                conditions: Some(conditions(&old, budget, verdict(spare), now)),
+                desired_healthy: Some(desired.healthy),
+                expected_pods: Some(desired.expected),
+                disruptions_allowed: Some(allowed),
+                conditions: Some(conditions(&old, budget, verdict(allowed), now)),
                 ..PodDisruptionBudgetStatus::default()
             }
         }
-        Err(why) => {
+        Err(error) => {
             let reason = "CalculateExpectedPodCountFailed";
-            let message = format!("Failed to calculate the number of expected pods: {why}");
-            let told = old.conditions.iter().flatten().any(|one| one.message == why);
-            if !told {
+            let message = format!("Failed to calculate the number of expected pods: {error}");
+            let is_reported = old.conditions.iter().flatten().any(|one| one.message == error);
+            if !is_reported {
                 plan.event(object::reference(budget), Severity::Warning, reason, message);
             }
-            let failed = ("False", "SyncFailed", why);
+            let failed = ("False", "SyncFailed", error);
             PodDisruptionBudgetStatus {
                 disruptions_allowed: Some(0),
                 conditions: Some(conditions(&old, budget, failed, now)),
@@ -117,7 +118,7 @@ fn still_disrupted(
 ) -> BTreeMap<String, Time> {
     let mut disrupted = old.disrupted_pods.clone().unwrap_or_default();
     disrupted.retain(|name, evicted| {
-        let until = object::after(evicted.0, EVICTION_S);
+        let until = object::after(evicted.0, DELETION_TIMEOUT_S);
         let mut alive = pods.iter().filter(|pod| !object::is_deleting(&pod.metadata));
         let waits = until > now && alive.any(|pod| object::name(&pod.metadata) == name);
         if waits {
@@ -134,31 +135,31 @@ fn is_healthy(pod: &Pod, disrupted: &BTreeMap<String, Time>) -> bool {
         && !disrupted.contains_key(object::name(&pod.metadata))
 }
 
-fn wanted(
+fn desired_pods(
     spec: &PodDisruptionBudgetSpec,
     pods: &[&Pod],
     scales: &HashMap<String, Scale>,
 ) -> Result<DesiredPods, String> {
-    if let Some(most) = &spec.max_unavailable {
-        let expected = expected(pods, scales)?;
-        let healthy = expected.saturating_sub(object::scaled(most, expected, true)).max(0);
+    if let Some(max_unavailable) = &spec.max_unavailable {
+        let expected = expected_pods(pods, scales)?;
+        let healthy = expected.saturating_sub(object::scaled(max_unavailable, expected, true)).max(0);
         return Ok(DesiredPods { expected, healthy });
     }
     match &spec.min_available {
         None => Ok(DesiredPods { expected: 0, healthy: 0 }),
-        Some(IntOrString::Int(least)) => {
+        Some(IntOrString::Int(min_available)) => {
             let expected = i32::try_from(pods.len()).unwrap_or(i32::MAX);
-            Ok(DesiredPods { expected, healthy: *least })
+            Ok(DesiredPods { expected, healthy: *min_available })
         }
-        Some(share) => {
-            let expected = expected(pods, scales)?;
-            Ok(DesiredPods { expected, healthy: object::scaled(share, expected, true) })
+        Some(percent) => {
+            let expected = expected_pods(pods, scales)?;
+            Ok(DesiredPods { expected, healthy: object::scaled(percent, expected, true) })
         }
     }
 }
 
 /// The sum of what the pods' controllers are scaled to. Pods without one do not count.
-fn expected(pods: &[&Pod], scales: &HashMap<String, Scale>) -> Result<i32, String> {
+fn expected_pods(pods: &[&Pod], scales: &HashMap<String, Scale>) -> Result<i32, String> {
     let mut sizes: BTreeMap<&str, i32> = BTreeMap::new();
     for pod in pods {
         let Some(owner) = object::controller_of(&pod.metadata) else { continue };
@@ -174,8 +175,9 @@ fn expected(pods: &[&Pod], scales: &HashMap<String, Scale>) -> Result<i32, Strin
 /// A condition's status, reason and message.
 type Verdict = (&'static str, &'static str, String);
 
-fn verdict(spare: i32) -> Verdict {
-    let (status, reason) = if spare > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
+fn verdict(allowed: i32) -> Verdict {
+    let (status, reason) =
+        if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
     (status, reason, String::new())
 }
 
@@ -186,9 +188,11 @@ fn conditions(
     now: Timestamp,
 ) -> Vec<Condition> {
     let mut conditions = old.conditions.clone().unwrap_or_default();
-    let known = conditions.iter().find(|known| known.type_ == DISRUPTION_ALLOWED);
-    let since = known.filter(|known| known.status == status).map(|known| known.last_transition_time.clone());
-    conditions.retain(|known| known.type_ != DISRUPTION_ALLOWED);
+    let existing = conditions.iter().find(|existing| existing.type_ == DISRUPTION_ALLOWED);
+    let since = existing
+        .filter(|existing| existing.status == status)
+        .map(|existing| existing.last_transition_time.clone());
+    conditions.retain(|existing| existing.type_ != DISRUPTION_ALLOWED);
     conditions.push(Condition {
         type_: DISRUPTION_ALLOWED.to_owned(),
         status: status.to_owned(),

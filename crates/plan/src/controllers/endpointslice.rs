@@ -59,13 +59,13 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let Some(service) = snapshot.service.as_deref() else {
         // The slices go with their owner; Endpoints have none.
-        let left = snapshot.endpoints.as_deref().filter(|left| {
-            let labels = left.metadata.labels.as_ref();
+        let leftover = snapshot.endpoints.as_deref().filter(|leftover| {
+            let labels = leftover.metadata.labels.as_ref();
             labels.and_then(|labels| labels.get(ENDPOINTS_MANAGED_BY)).map(String::as_str)
                 == Some(ENDPOINTS_MANAGER)
         });
-        if let Some(left) = left {
-            plan.write(Write::delete(left));
+        if let Some(leftover) = leftover {
+            plan.write(Write::delete(leftover));
         }
         return plan;
     };

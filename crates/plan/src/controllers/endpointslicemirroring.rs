@@ -27,7 +27,7 @@ pub const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// The annotation that makes Endpoints the record of a leader.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that speak of the Endpoints alone.
-const OWN_ANNOTATIONS: [&str; 2] =
+const SKIPPED_ANNOTATIONS: [&str; 2] =
     ["endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration"];
 /// Addresses behind the same ports that are mirrored at most (kube-controller-manager's default).
 const ADDRESSES_MAX: usize = 1000;
@@ -49,18 +49,18 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let service = snapshot.service.as_deref();
     let mirrored = snapshot.endpoints.as_deref().filter(|endpoints| is_mirrored(service, endpoints));
-    let wanted = mirrored.map(|endpoints| slices(endpoints, &mut plan)).unwrap_or_default();
-    let mut known: Vec<&EndpointSlice> = snapshot.slices.iter().map(|slice| &**slice).collect();
-    known.retain(|slice| !object::is_deleting(&slice.metadata));
-    let places: HashMap<_, usize> = known
+    let desired = mirrored.map(|endpoints| slices(endpoints, &mut plan)).unwrap_or_default();
+    let mut existing: Vec<&EndpointSlice> = snapshot.slices.iter().map(|slice| &**slice).collect();
+    existing.retain(|slice| !object::is_deleting(&slice.metadata));
+    let index_by_key: HashMap<_, usize> = existing
         .iter()
         .enumerate()
         .map(|(at, slice)| ((slice.address_type.as_str(), ports(slice)), at))
         .collect();
-    let mut left: Vec<Option<&EndpointSlice>> = known.iter().copied().map(Some).collect();
+    let mut left: Vec<Option<&EndpointSlice>> = existing.iter().copied().map(Some).collect();
     let mut others = Vec::new();
-    for slice in wanted {
-        let same = places.get(&(slice.address_type.as_str(), ports(&slice))).copied();
+    for slice in desired {
+        let same = index_by_key.get(&(slice.address_type.as_str(), ports(&slice))).copied();
         match same.and_then(|at| left[at].take()) {
             Some(same) => update(same, slice, &mut plan),
             None => others.push(slice),
@@ -84,23 +84,23 @@ fn is_mirrored(service: Option<&Service>, endpoints: &Endpoints) -> bool {
     let is_skipped = labels.and_then(|labels| labels.get(SKIP)).is_some_and(|value| value == "true");
     let is_record = object::annotation(&endpoints.metadata, LEADER).is_some();
     let selector = |service: &Service| service.spec.as_ref().and_then(|spec| spec.selector.clone());
-    let is_kept_by_hand =
+    let is_selectorless =
         service.is_some_and(|service| selector(service).is_none_or(|selector| selector.is_empty()));
-    !is_skipped && !is_record && is_kept_by_hand
+    !is_skipped && !is_record && is_selectorless
 }
 
 /// Brings a slice to hold what it should, if it does not.
-fn update(known: &EndpointSlice, wanted: EndpointSlice, plan: &mut Plan) {
-    let mut next = known.clone();
-    next.metadata.labels = wanted.metadata.labels;
-    next.metadata.annotations = wanted.metadata.annotations;
-    next.endpoints = wanted.endpoints;
-    let is_same = next.metadata.labels == known.metadata.labels
-        && next.metadata.annotations == known.metadata.annotations
-        && next.endpoints == known.endpoints
-        && ports_of(wanted.ports.as_deref()) == ports(known);
+fn update(existing: &EndpointSlice, desired: EndpointSlice, plan: &mut Plan) {
+    let mut next = existing.clone();
+    next.metadata.labels = desired.metadata.labels;
+    next.metadata.annotations = desired.metadata.annotations;
+    next.endpoints = desired.endpoints;
+    let is_same = next.metadata.labels == existing.metadata.labels
+        && next.metadata.annotations == existing.metadata.annotations
+        && next.endpoints == existing.endpoints
+        && ports_of(desired.ports.as_deref()) == ports(existing);
     if !is_same {
-        next.ports = wanted.ports;
+        next.ports = desired.ports;
         plan.write(Write::update(&next));
     }
 }
@@ -170,13 +170,18 @@ fn endpoint(address: &EndpointAddress, is_ready: bool) -> Endpoint {
     }
 }
 
-fn slice(of: &Endpoints, ports: &[EndpointPort], family: &str, endpoints: Vec<Endpoint>) -> EndpointSlice {
-    let name = object::name(&of.metadata);
-    let mut labels = of.metadata.labels.clone().unwrap_or_default();
+fn slice(
+    source: &Endpoints,
+    ports: &[EndpointPort],
+    family: &str,
+    endpoints: Vec<Endpoint>,
+) -> EndpointSlice {
+    let name = object::name(&source.metadata);
+    let mut labels = source.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.to_owned(), name.to_owned());
     labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
-    let mut annotations = of.metadata.annotations.clone().unwrap_or_default();
-    annotations.retain(|key, _| !OWN_ANNOTATIONS.contains(&key.as_str()));
+    let mut annotations = source.metadata.annotations.clone().unwrap_or_default();
+    annotations.retain(|key, _| !SKIPPED_ANNOTATIONS.contains(&key.as_str()));
     let port = |port: &EndpointPort| discovery::EndpointPort {
         name: Some(port.name.clone().unwrap_or_default()),
         port: Some(port.port),
@@ -186,10 +191,10 @@ fn slice(of: &Endpoints, ports: &[EndpointPort], family: &str, endpoints: Vec<En
     EndpointSlice {
         metadata: ObjectMeta {
             generate_name: Some(format!("{name}-")),
-            namespace: of.metadata.namespace.clone(),
+            namespace: source.metadata.namespace.clone(),
             labels: Some(labels),
             annotations: Some(annotations).filter(|all| !all.is_empty()),
-            owner_references: Some(vec![object::controller_reference(of)]),
+            owner_references: Some(vec![object::controller_reference(source)]),
             ..ObjectMeta::default()
         },
         address_type: family.to_owned(),
@@ -233,7 +238,7 @@ mod tests {
             };
             let mut slice: EndpointSlice = serde_json::from_value(object.clone()).unwrap();
             slice.metadata.name.get_or_insert_with(|| format!("web-{number}"));
-            snapshot.slices.retain(|known| known.metadata.name != slice.metadata.name);
+            snapshot.slices.retain(|existing| existing.metadata.name != slice.metadata.name);
             snapshot.slices.push(Arc::new(slice));
         }
         verbs

@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::action::{Plan, Severity, Write};
 use crate::object;
-use crate::storage::claim::of_pod_volume;
+use crate::storage::claim::volume_claim_name;
 
 /// What the decision depends on.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub struct Snapshot {
 
 /// Whether a pod has such volumes.
 #[must_use]
-pub fn concerns(pod: &Pod) -> bool {
+pub fn has_ephemeral_volumes(pod: &Pod) -> bool {
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| volume.ephemeral.is_some())
 }
 
@@ -35,21 +35,21 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     }
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
         let template = volume.ephemeral.as_ref().and_then(|volume| volume.volume_claim_template.as_ref());
-        let (Some(template), Some(name)) = (template, of_pod_volume(pod, volume)) else { continue };
-        let known = snapshot.claims.iter().find(|claim| object::name(&claim.metadata) == name);
-        if let Some(known) = known {
-            if !object::is_controlled_by(&known.metadata, object::uid(&pod.metadata)) {
+        let (Some(template), Some(name)) = (template, volume_claim_name(pod, volume)) else { continue };
+        let existing = snapshot.claims.iter().find(|claim| object::name(&claim.metadata) == name);
+        if let Some(existing) = existing {
+            if !object::is_controlled_by(&existing.metadata, object::uid(&pod.metadata)) {
                 let message = format!("PVC \"{name}\" was not created for this pod (pod is not owner)");
                 plan.event(object::reference(pod), Severity::Warning, "FailedBinding", message);
             }
             continue;
         }
-        let given = template.metadata.clone().unwrap_or_default();
+        let template_meta = template.metadata.clone().unwrap_or_default();
         let metadata = ObjectMeta {
             name: Some(name),
             namespace: pod.metadata.namespace.clone(),
-            labels: given.labels,
-            annotations: given.annotations,
+            labels: template_meta.labels,
+            annotations: template_meta.annotations,
             owner_references: Some(vec![object::controller_reference(pod)]),
             ..ObjectMeta::default()
         };
@@ -75,7 +75,7 @@ mod tests {
             pod.spec.as_mut().unwrap().volumes = serde_json::from_value(volumes).unwrap();
         });
         let pod = pod.build();
-        assert!(concerns(&pod) && !concerns(&MakePod::new("q").build()));
+        assert!(has_ephemeral_volumes(&pod) && !has_ephemeral_volumes(&MakePod::new("q").build()));
         let run = |claims: Vec<PersistentVolumeClaim>| {
             let claims = claims.into_iter().map(Arc::new).collect();
             plan(&Snapshot { pod: Arc::clone(&pod), claims }, at(1))

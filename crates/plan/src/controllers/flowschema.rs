@@ -48,18 +48,18 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         "This FlowSchema references the PriorityLevelConfiguration object named {:?} {end}",
         level(schema)
     );
-    let wanted = FlowSchemaCondition {
+    let desired = FlowSchemaCondition {
         type_: Some(DANGLING.to_owned()),
         status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message),
         last_transition_time: None,
     };
-    let mut told = schema.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let is_told =
-        told.any(|known| FlowSchemaCondition { last_transition_time: None, ..known.clone() } == wanted);
-    if !is_told {
-        let condition = FlowSchemaCondition { last_transition_time: Some(Time(now)), ..wanted };
+    let mut reported = schema.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let is_current = reported
+        .any(|existing| FlowSchemaCondition { last_transition_time: None, ..existing.clone() } == desired);
+    if !is_current {
+        let condition = FlowSchemaCondition { last_transition_time: Some(Time(now)), ..desired };
         let status = FlowSchemaStatus { conditions: Some(vec![condition]) };
         plan.write(Write::apply_status(&**schema, MANAGER, json!(status)));
     }

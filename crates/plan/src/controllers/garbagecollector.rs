@@ -29,7 +29,7 @@ pub const FOREGROUND: &str = "foregroundDeletion";
 
 /// An owner that is certainly gone, or never was, as dependents name it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Absent {
+pub struct AbsentOwner {
     /// Its `apiVersion`.
     pub api_version: String,
     /// Its kind.
@@ -42,7 +42,7 @@ pub struct Absent {
     pub namespace: Option<String>,
 }
 
-impl Absent {
+impl AbsentOwner {
     /// The owner of a reference, looked for in a namespace.
     #[must_use]
     pub fn of(owner: &OwnerReference, namespace: Option<&str>) -> Self {
@@ -62,7 +62,7 @@ pub struct Decision {
     /// What to do.
     pub plan: Plan,
     /// The uids of others that this concerns.
-    pub also: Vec<String>,
+    pub enqueue: Vec<String>,
 }
 
 /// The owners of an object by what they mean for its life.
@@ -77,16 +77,16 @@ struct Owners<'a> {
 
 /// What the API server said of owners that the graph does not know.
 #[derive(Clone, Copy, Debug)]
-pub struct Answers<'a> {
+pub struct OwnerLookups<'a> {
     /// Those that are certainly gone.
-    pub absent: &'a HashSet<Absent>,
+    pub absent: &'a HashSet<AbsentOwner>,
     /// The uids of those that are there.
     pub present: &'a HashSet<String>,
 }
 
 /// Decides about the object with this uid: nothing while one of its owners is unknown.
 #[must_use]
-pub fn plan(graph: &Graph, uid: &str, answers: Answers<'_>) -> Decision {
+pub fn plan(graph: &Graph, uid: &str, lookups: OwnerLookups<'_>) -> Decision {
     let mut decision = Decision::default();
     let Some(object) = graph.object(uid) else { return decision };
     if object.deleting && object.orphan {
@@ -100,7 +100,7 @@ pub fn plan(graph: &Graph, uid: &str, answers: Answers<'_>) -> Decision {
     if object.deleting || object.owners.is_empty() {
         return decision;
     }
-    let Some(owners) = classify(graph, object, answers) else {
+    let Some(owners) = classify(graph, object, lookups) else {
         decision.plan.note(Reason::WaitsForOwners);
         return decision;
     };
@@ -130,16 +130,16 @@ pub fn plan(graph: &Graph, uid: &str, answers: Answers<'_>) -> Decision {
 }
 
 /// The object's owners; `None` while one is unknown.
-fn classify<'a>(graph: &Graph, object: &'a Object, answers: Answers<'_>) -> Option<Owners<'a>> {
+fn classify<'a>(graph: &Graph, object: &'a Object, lookups: OwnerLookups<'_>) -> Option<Owners<'a>> {
     let mut owners = Owners { solid: Vec::new(), waiting: Vec::new(), dangling: Vec::new() };
     for owner in &object.owners {
         let known = graph.object(&owner.uid);
-        if graph.reaches(object, owner) {
+        if graph.resolves_owner(object, owner) {
             let waits = known.is_some_and(|known| known.deleting && known.foreground);
             if waits { owners.waiting.push(owner) } else { owners.solid.push(owner) }
-        } else if object.is_owner_absent(owner, answers.absent) {
+        } else if object.is_owner_absent(owner, lookups.absent) {
             owners.dangling.push(owner);
-        } else if answers.present.contains(&owner.uid) {
+        } else if lookups.present.contains(&owner.uid) {
             owners.solid.push(owner);
         } else {
             return None;
@@ -181,7 +181,7 @@ fn wait_for_dependents(graph: &Graph, object: &Object, decision: &mut Decision) 
         if reference.is_some_and(|owner| owner.block_owner_deletion == Some(true)) {
             blocked = true;
             if !dependent.deleting {
-                decision.also.push(dependent.uid.clone());
+                decision.enqueue.push(dependent.uid.clone());
             }
         }
     }
@@ -203,22 +203,22 @@ fn unblock_cycle(graph: &Graph, object: &Object, plan: &mut Plan) {
             .cloned()
             .map(|owner| OwnerReference { block_owner_deletion: Some(false), ..owner })
             .collect();
-        plan.write(merge(object, json!({ "ownerReferences": owners })));
+        plan.write(patch_metadata(object, json!({ "ownerReferences": owners })));
     }
 }
 
 fn keep_owners(object: &Object, keep: impl Fn(&OwnerReference) -> bool) -> Write {
     let owners: Vec<&OwnerReference> = object.owners.iter().filter(|owner| keep(owner)).collect();
-    merge(object, json!({ "ownerReferences": owners, "resourceVersion": object.resource_version }))
+    patch_metadata(object, json!({ "ownerReferences": owners, "resourceVersion": object.resource_version }))
 }
 
 fn without_finalizer(object: &Object, finalizer: &str) -> Write {
     let rest: Vec<&String> = object.finalizers.iter().filter(|one| *one != finalizer).collect();
-    merge(object, json!({ "finalizers": rest, "resourceVersion": object.resource_version }))
+    patch_metadata(object, json!({ "finalizers": rest, "resourceVersion": object.resource_version }))
 }
 
 /// A merge patch of metadata: the one form that custom resources take too.
-fn merge(object: &Object, mut metadata: Value) -> Write {
+fn patch_metadata(object: &Object, mut metadata: Value) -> Write {
     metadata["uid"] = object.uid.clone().into();
     Write::Patch {
         target: object.target(),

@@ -38,7 +38,7 @@ pub(super) fn short_hash(bytes: &[u8], collisions: i32) -> String {
 }
 
 /// Whose revisions these are.
-pub(super) struct Subject<'a, K> {
+pub(super) struct RevisionOwner<'a, K> {
     /// The StatefulSet or DaemonSet.
     pub(super) owner: &'a K,
     /// What its pods, and so its revisions, are labelled with.
@@ -65,33 +65,33 @@ impl History {
     /// Finds or makes the revision of the present template. `known` are the ControllerRevisions of
     /// the namespace.
     pub(super) fn ensure_revision<K: TypedObject>(
-        subject: &Subject<'_, K>,
-        known: &[Arc<ControllerRevision>],
+        workload: &RevisionOwner<'_, K>,
+        existing: &[Arc<ControllerRevision>],
         plan: &mut Plan,
     ) -> Self {
-        let mut all = claim(subject, known, plan);
+        let mut all = claim(workload, existing, plan);
         all.sort_by(|a, b| (a.revision, &a.metadata.name).cmp(&(b.revision, &b.metadata.name)));
-        let data = data_of(subject.template);
+        let data = data_of(workload.template);
         let next = all.last().map_or(0, |last| last.revision) + 1;
-        let mut collisions = subject.collisions;
-        let mut fresh = make(subject, &data, next, collisions);
+        let mut collisions = workload.collisions;
+        let mut fresh = new_revision(workload, &data, next, collisions);
         let equal = all.iter().rposition(|one| {
             one.metadata.name == fresh.metadata.name || one.data.as_ref().is_some_and(|held| held.0 == data)
         });
         match equal {
             Some(at) if at + 1 == all.len() => {}
             Some(at) => {
-                let mut again = ControllerRevision::clone(&all.remove(at));
-                again.revision = next;
-                plan.note(Reason::ReturnsToRevision(object::name(&again.metadata).to_owned()));
-                plan.write(Write::update(&again));
-                all.push(Arc::new(again));
+                let mut restored = ControllerRevision::clone(&all.remove(at));
+                restored.revision = next;
+                plan.note(Reason::ReturnsToRevision(object::name(&restored.metadata).to_owned()));
+                plan.write(Write::update(&restored));
+                all.push(Arc::new(restored));
             }
             None => {
-                let is_taken = |name: &str| known.iter().any(|one| object::name(&one.metadata) == name);
+                let is_taken = |name: &str| existing.iter().any(|one| object::name(&one.metadata) == name);
                 while is_taken(object::name(&fresh.metadata)) {
                     collisions += 1;
-                    fresh = make(subject, &data, next, collisions);
+                    fresh = new_revision(workload, &data, next, collisions);
                 }
                 plan.write(Write::create(&fresh));
                 all.push(Arc::new(fresh));
@@ -136,13 +136,13 @@ pub(super) fn hash_of(revision: &ControllerRevision) -> &str {
 }
 
 fn claim<K: TypedObject>(
-    subject: &Subject<'_, K>,
-    known: &[Arc<ControllerRevision>],
+    workload: &RevisionOwner<'_, K>,
+    existing: &[Arc<ControllerRevision>],
     plan: &mut Plan,
 ) -> Vec<Arc<ControllerRevision>> {
     let mut claimed = Vec::new();
-    for one in known {
-        match object::claim(subject.owner, subject.selector, &**one) {
+    for one in existing {
+        match object::claim(workload.owner, workload.selector, &**one) {
             Claim::Keep => claimed.push(Arc::clone(one)),
             Claim::Adopt(write) => {
                 plan.write(write);
@@ -161,24 +161,24 @@ fn data_of(template: &PodTemplateSpec) -> Value {
     json!({ "spec": { "template": template } })
 }
 
-fn make<K: TypedObject>(
-    subject: &Subject<'_, K>,
+fn new_revision<K: TypedObject>(
+    workload: &RevisionOwner<'_, K>,
     data: &Value,
     revision: i64,
     collisions: i32,
 ) -> ControllerRevision {
-    let owner = subject.owner.metadata();
+    let owner = workload.owner.metadata();
     let hash = short_hash(data.to_string().as_bytes(), collisions);
     let mut labels: Labels =
-        subject.template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
-    labels.insert(subject.hash_label.to_owned(), hash.clone());
+        workload.template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
+    labels.insert(workload.hash_label.to_owned(), hash.clone());
     ControllerRevision {
         metadata: ObjectMeta {
             name: Some(format!("{}-{hash}", object::name(owner))),
             namespace: owner.namespace.clone(),
             labels: Some(labels),
             annotations: owner.annotations.clone(),
-            owner_references: Some(vec![object::controller_reference(subject.owner)]),
+            owner_references: Some(vec![object::controller_reference(workload.owner)]),
             ..ObjectMeta::default()
         },
         data: Some(RawExtension(data.clone())),

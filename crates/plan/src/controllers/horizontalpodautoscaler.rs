@@ -26,7 +26,7 @@ use serde_json::Value;
 use crate::action::{Kind, Plan, Severity, Target, Write, WrittenPart};
 use crate::object;
 use crate::reason::Reason;
-use metrics::{MetricError, Proposal, Scope};
+use metrics::{MetricError, Proposal, ReplicaCalculator};
 
 /// How often an autoscaler looks, in seconds.
 const PERIOD_S: i64 = 15;
@@ -41,9 +41,9 @@ pub struct Snapshot {
     /// The pods that the workload has.
     pub pods: Vec<Arc<Pod>>,
     /// What the metrics API answered to each of `spec.metrics`, or why it did not.
-    pub answers: Vec<Result<Value, String>>,
+    pub responses: Vec<Result<Value, String>>,
     /// What came before.
-    pub past: ScaleHistory,
+    pub history: ScaleHistory,
 }
 
 /// Something that can be scaled.
@@ -63,18 +63,18 @@ pub struct ScaleHistory {
     /// By how much the size was changed.
     changes: Vec<(Timestamp, i32)>,
     /// How many writes of the last plan come before the one that changes the size.
-    before_change: Option<usize>,
+    scale_write_index: Option<usize>,
     /// Why the size could not be changed.
-    refused: Option<String>,
+    scale_error: Option<String>,
 }
 
 impl ScaleHistory {
     /// Records what came of a plan: how many of its writes worked, and what ended it.
-    pub fn settled(&mut self, written: usize, failure: Option<String>) {
-        let was_changed = self.before_change.take().is_none_or(|before| written > before);
-        if let Some(why) = failure.filter(|_| !was_changed) {
+    pub fn record_outcome(&mut self, written: usize, failure: Option<String>) {
+        let was_changed = self.scale_write_index.take().is_none_or(|before| written > before);
+        if let Some(cause) = failure.filter(|_| !was_changed) {
             self.changes.pop();
-            self.refused = Some(why);
+            self.scale_error = Some(cause);
         }
     }
 }
@@ -85,20 +85,20 @@ pub struct Decision {
     /// What to do.
     pub plan: Plan,
     /// For the next [`Snapshot`].
-    pub past: ScaleHistory,
+    pub history: ScaleHistory,
 }
 
 /// Decides; see the module.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     let autoscaler = &*snapshot.autoscaler;
-    let mut decision = Decision { plan: Plan::default(), past: snapshot.past.clone() };
+    let mut decision = Decision { plan: Plan::default(), history: snapshot.history.clone() };
     if object::is_deleting(&autoscaler.metadata) {
         return decision;
     }
     decision.plan.requeue(object::after(now, PERIOD_S));
     let old = autoscaler.status.clone().unwrap_or_default();
-    let mut run = Run {
+    let mut run = Reconcile {
         snapshot,
         spec: &autoscaler.spec,
         now,
@@ -107,7 +107,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
             ..old.clone()
         },
         plan: &mut decision.plan,
-        past: &mut decision.past,
+        history: &mut decision.history,
     };
     let change = run.decide();
     let mut status = run.status;
@@ -117,17 +117,17 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
         changed.status = Some(status);
         Write::update_status(&changed)
     });
-    let Decision { plan, past } = &mut decision;
-    let Some(Rescale { write: scale, told }) = change else {
+    let Decision { plan, history } = &mut decision;
+    let Some(Rescale { write: scale, message: event_message }) = change else {
         write.into_iter().for_each(|write| plan.write(write));
         return decision;
     };
     // What was refused is told before it is tried again: a plan ends with its first failure.
-    let (first, last) = if past.refused.take().is_some() { (write, None) } else { (None, write) };
-    past.before_change = Some(usize::from(first.is_some()));
+    let (first, last) = if history.scale_error.take().is_some() { (write, None) } else { (None, write) };
+    history.scale_write_index = Some(usize::from(first.is_some()));
     first.into_iter().for_each(|write| plan.write(write));
     plan.write(scale);
-    plan.event(object::reference(autoscaler), Severity::Normal, "SuccessfulRescale", told);
+    plan.event(object::reference(autoscaler), Severity::Normal, "SuccessfulRescale", event_message);
     last.into_iter().for_each(|write| plan.write(write));
     decision
 }
@@ -135,35 +135,35 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
 /// A new size: how it is written, and told.
 struct Rescale {
     write: Write,
-    told: String,
+    message: String,
 }
 
-struct Run<'a> {
+struct Reconcile<'a> {
     snapshot: &'a Snapshot,
     spec: &'a HorizontalPodAutoscalerSpec,
     now: Timestamp,
     status: HorizontalPodAutoscalerStatus,
     plan: &'a mut Plan,
-    past: &'a mut ScaleHistory,
+    history: &'a mut ScaleHistory,
 }
 
-impl Run<'_> {
+impl Reconcile<'_> {
     fn decide(&mut self) -> Option<Rescale> {
         let Workload { kind, scale } = match &self.snapshot.workload {
             Ok(workload) => workload,
-            Err(why) => {
+            Err(cause) => {
                 let message =
-                    format!("the HPA controller was unable to get the target's current scale: {why}");
-                self.warn("AbleToScale", "FailedGetScale", message, why);
+                    format!("the HPA controller was unable to get the target's current scale: {cause}");
+                self.warn("AbleToScale", "FailedGetScale", message, cause);
                 return None;
             }
         };
         let message = "the HPA controller was able to get the target's current scale";
-        self.set("AbleToScale", true, "SucceededGetScale", message);
+        self.set_condition("AbleToScale", true, "SucceededGetScale", message);
         let current = scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
-        let shown = scale.status.as_ref().map_or(current, |status| status.replicas);
-        self.status.current_replicas = Some(shown);
-        let Some((desired, why)) = self.desired(scale, current, shown) else {
+        let observed = scale.status.as_ref().map_or(current, |status| status.replicas);
+        self.status.current_replicas = Some(observed);
+        let Some((desired, cause)) = self.desired(scale, current, observed) else {
             self.status.desired_replicas = current;
             return None;
         };
@@ -171,20 +171,20 @@ impl Run<'_> {
         if desired == current {
             return None;
         }
-        self.plan.note(Reason::Rescales { from: current, to: desired, why: why.to_string() });
-        match self.past.refused.clone() {
+        self.plan.note(Reason::Rescales { from: current, to: desired, cause: cause.to_string() });
+        match self.history.scale_error.clone() {
             Some(error) => {
                 let message = format!("the HPA controller was unable to update the target scale: {error}");
-                let told = format!("New size: {desired}; reason: {why}; error: {error}");
-                self.warn("AbleToScale", "FailedUpdateScale", message, &told);
+                let event_message = format!("New size: {desired}; reason: {cause}; error: {error}");
+                self.warn("AbleToScale", "FailedUpdateScale", message, &event_message);
             }
             None => {
                 let message = format!("the HPA controller was able to update the target scale to {desired}");
-                self.set("AbleToScale", true, "SucceededRescale", message);
+                self.set_condition("AbleToScale", true, "SucceededRescale", message);
                 self.status.last_scale_time = Some(Time(self.now));
             }
         }
-        self.past.changes.push((self.now, desired - current));
+        self.history.changes.push((self.now, desired - current));
         let mut scale = scale.clone();
         scale.spec.get_or_insert_default().replicas = Some(desired);
         let target = Target {
@@ -195,88 +195,89 @@ impl Run<'_> {
         let object = serde_json::to_value(&scale).unwrap_or_default();
         Some(Rescale {
             write: Write::Update { target, part: WrittenPart::Scale, object },
-            told: format!("New size: {desired}; reason: {why}"),
+            message: format!("New size: {desired}; reason: {cause}"),
         })
     }
 
     /// The size that the workload is to have now, and why; `None` leaves it as it is.
-    fn desired(&mut self, scale: &Scale, current: i32, shown: i32) -> Option<(i32, String)> {
-        let (least, most) = (self.spec.min_replicas.unwrap_or(1), self.spec.max_replicas);
-        if current == 0 && least != 0 {
+    fn desired(&mut self, scale: &Scale, current: i32, observed: i32) -> Option<(i32, String)> {
+        let (min, max) = (self.spec.min_replicas.unwrap_or(1), self.spec.max_replicas);
+        if current == 0 && min != 0 {
             let message = "scaling is disabled since the replica count of the target is zero";
-            self.set("ScalingActive", false, "ScalingDisabled", message);
+            self.set_condition("ScalingActive", false, "ScalingDisabled", message);
             return None;
         }
-        if current > most {
-            return Some((most, "Current number of replicas above Spec.MaxReplicas".to_owned()));
+        if current > max {
+            return Some((max, "Current number of replicas above Spec.MaxReplicas".to_owned()));
         }
-        if current < least {
-            return Some((least, "Current number of replicas below Spec.MinReplicas".to_owned()));
+        if current < min {
+            return Some((min, "Current number of replicas below Spec.MinReplicas".to_owned()));
         }
         if scale.status.as_ref().and_then(|status| status.selector.as_deref()).is_none_or(str::is_empty) {
             let message = "the HPA target's scale is missing a selector";
             self.warn("ScalingActive", "InvalidSelector", message.to_owned(), "selector is required");
             return None;
         }
-        let best = self.best(current, shown)?;
-        let limited = behavior::limit(self.spec, self.past, current, best.replicas, self.now);
-        self.set("AbleToScale", true, limited.able.0, limited.able.1);
-        let (is_limited, reason, message) = limited.bound;
-        self.set("ScalingLimited", is_limited, reason, message);
-        let why = if limited.replicas > current {
+        let best = self.largest_proposal(current, observed)?;
+        let limited = behavior::normalize(self.spec, self.history, current, best.replicas, self.now);
+        self.set_condition("AbleToScale", true, limited.able_to_scale.0, limited.able_to_scale.1);
+        let (is_limited, reason, message) = limited.scaling_limited;
+        self.set_condition("ScalingLimited", is_limited, reason, message);
+        let cause = if limited.replicas > current {
             format!("{} above target", best.name)
         } else {
             "All metrics below target".to_owned()
         };
-        Some((limited.replicas, why))
+        Some((limited.replicas, cause))
     }
 
     /// The largest proposal. One metric that is not known does not hold back growth by the others.
-    fn best(&mut self, current: i32, shown: i32) -> Option<Proposal> {
-        let scope = Scope::new(self.spec, &self.snapshot.pods, current, shown, self.now);
+    fn largest_proposal(&mut self, current: i32, observed: i32) -> Option<Proposal> {
+        let scope = ReplicaCalculator::new(self.spec, &self.snapshot.pods, current, observed, self.now);
         let (mut best, mut first, mut unknown): (Option<Proposal>, Option<MetricError>, usize) =
             (None, None, 0);
         let mut seen: Vec<MetricStatus> = Vec::new();
         let metrics = self.spec.metrics.as_deref().unwrap_or_default();
-        for (metric, answer) in metrics.iter().zip(&self.snapshot.answers) {
-            match metrics::propose(metric, answer, &scope) {
+        for (metric, response) in metrics.iter().zip(&self.snapshot.responses) {
+            match metrics::propose(metric, response, &scope) {
                 Ok(proposal) => {
                     seen.push(proposal.status.clone());
                     if best.as_ref().is_none_or(|best| proposal.replicas > best.replicas) {
                         best = Some(proposal);
                     }
                 }
-                Err(why) => {
+                Err(cause) => {
                     unknown += 1;
-                    first.get_or_insert(why);
+                    first.get_or_insert(cause);
                 }
             }
         }
         self.status.current_metrics = (!seen.is_empty()).then_some(seen);
-        if let Some(MetricError { reason, why }) = first
+        if let Some(MetricError { reason, message: cause }) = first
             && best.as_ref().is_none_or(|best| best.replicas < current)
         {
-            let message = format!("the HPA was unable to compute the replica count: {why}");
-            let told = format!(
-                "invalid metrics ({unknown} invalid out of {}), first error is: {why}",
+            let message = format!("the HPA was unable to compute the replica count: {cause}");
+            let event_message = format!(
+                "invalid metrics ({unknown} invalid out of {}), first error is: {cause}",
                 metrics.len()
             );
-            self.warn("ScalingActive", reason, message, &told);
+            self.warn("ScalingActive", reason, message, &event_message);
             return None;
         }
         let best = best?;
         let message =
             format!("the HPA was able to successfully calculate a replica count from {}", best.name);
-        self.set("ScalingActive", true, "ValidMetricFound", message);
+        self.set_condition("ScalingActive", true, "ValidMetricFound", message);
         Some(best)
     }
 
-    fn set(&mut self, kind: &str, holds: bool, reason: &str, message: impl Into<String>) {
-        let status = if holds { "True" } else { "False" };
+    fn set_condition(&mut self, kind: &str, is_true: bool, reason: &str, message: impl Into<String>) {
+        let status = if is_true { "True" } else { "False" };
         let conditions = self.status.conditions.get_or_insert_default();
-        let known = conditions.iter_mut().find(|known| known.type_ == kind);
-        let since = known.as_ref().filter(|known| known.status == status);
-        let since = since.and_then(|known| known.last_transition_time.clone()).unwrap_or(Time(self.now));
+        let existing = conditions.iter_mut().find(|existing| existing.type_ == kind);
+        let since = existing.as_ref().filter(|existing| existing.status == status);
+        let since =
+            since.and_then(|existing| existing.last_transition_time.clone()).unwrap_or(Time(self.now));
         let condition = HorizontalPodAutoscalerCondition {
             type_: kind.to_owned(),
             status: status.to_owned(),
@@ -284,19 +285,19 @@ impl Run<'_> {
             message: Some(message.into()),
             last_transition_time: Some(since),
         };
-        match known {
-            Some(known) => *known = condition,
+        match existing {
+            Some(existing) => *existing = condition,
             None => conditions.push(condition),
         }
     }
 
     /// A condition that does not hold, told as an event when it is new.
-    fn warn(&mut self, kind: &str, reason: &'static str, message: String, told: &str) {
-        let mut known = self.status.conditions.iter().flatten();
-        if !known.any(|known| known.type_ == kind && known.message.as_ref() == Some(&message)) {
+    fn warn(&mut self, kind: &str, reason: &'static str, message: String, event_message: &str) {
+        let mut existing = self.status.conditions.iter().flatten();
+        if !existing.any(|existing| existing.type_ == kind && existing.message.as_ref() == Some(&message)) {
             let autoscaler = object::reference(&*self.snapshot.autoscaler);
-            self.plan.event(autoscaler, Severity::Warning, reason, told);
+            self.plan.event(autoscaler, Severity::Warning, reason, event_message);
         }
-        self.set(kind, false, reason, message);
+        self.set_condition(kind, false, reason, message);
     }
 }

@@ -36,15 +36,15 @@ pub struct Snapshot {
     /// Each of its Secrets that is of no use, and why.
     pub unusable_secrets: Vec<(String, String)>,
     /// The Ingresses that have one of its [`claims`].
-    pub rivals: Vec<Arc<Ingress>>,
+    pub conflicting: Vec<Arc<Ingress>>,
 }
 
 /// The hosts and paths of an Ingress; of those that have the same, only one is asked.
-pub fn claims(ingress: &Ingress) -> Vec<String> {
-    let claim = |(host, path): (&str, &HTTPIngressPath)| {
+pub fn route_keys(ingress: &Ingress) -> Vec<String> {
+    let key = |(host, path): (&str, &HTTPIngressPath)| {
         format!("{host}{} ({})", path.path.as_deref().unwrap_or("/"), path.path_type)
     };
-    ingress::paths(ingress).map(claim).collect()
+    ingress::paths(ingress).map(key).collect()
 }
 
 /// Decides about one Ingress; see the module.
@@ -53,10 +53,10 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     let (ingress, mut plan) = (&*snapshot.ingress, Plan::default());
     let ours = addresses(&snapshot.nodes);
     let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-    let shown = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
+    let published = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
     let is_served = ingress::is_served(ingress, &snapshot.classes);
     // The status of an Ingress that is another controller's is only cleared of what we wrote.
-    let is_stale = if is_served { shown != ours } else { !shown.is_empty() && shown == ours };
+    let is_stale = if is_served { published != ours } else { !published.is_empty() && published == ours };
     if is_stale {
         let load_balancer = IngressLoadBalancerStatus { ingress: is_served.then_some(ours) };
         let status = Some(IngressStatus { load_balancer: Some(load_balancer) });
@@ -88,10 +88,14 @@ pub fn plan_class(classes: &[Arc<IngressClass>], has_gateway: bool) -> Plan {
 /// The nodes that have opened the ports of Ingresses, or tried to. Each has the port for HTTP, then that for HTTPS.
 fn addresses(nodes: &[GatewayNode]) -> Vec<IngressLoadBalancerIngress> {
     let address = |node: &GatewayNode| {
-        let port = |asked: u16| {
-            let open = *node.ports.0.get(&asked)?;
+        let port = |requested: u16| {
+            let open = *node.ports.0.get(&requested)?;
             let error = open.is_none().then(|| PORT_UNAVAILABLE.to_owned());
-            Some(IngressPortStatus { port: open.unwrap_or(asked).into(), protocol: "TCP".to_owned(), error })
+            Some(IngressPortStatus {
+                port: open.unwrap_or(requested).into(),
+                protocol: "TCP".to_owned(),
+                error,
+            })
         };
         let ports = INGRESS_PORTS.into_iter().map(port).collect::<Option<_>>()?;
         Some(IngressLoadBalancerIngress {
@@ -109,23 +113,21 @@ fn problems(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
         |_: &str, name: &str| snapshot.services.iter().find(|it| object::name(&it.metadata) == name).cloned();
     let translated = ingress::translate(ingress, &service).problems.into_iter();
     let mut problems: Vec<_> = translated.map(|problem| (problem.reason, problem.message)).collect();
-    for (name, why) in &snapshot.unusable_secrets {
+    for (name, error) in &snapshot.unusable_secrets {
         problems.push((
             "CertificateNotUsable",
-            format!("Secret {name} {why}; clients get a self-signed certificate"),
+            format!("Secret {name} {error}; clients get a self-signed certificate"),
         ));
     }
-    let mut own: BTreeSet<String> = claims(ingress).into_iter().collect();
-    for rival in &snapshot.rivals {
-        if ingress::conflict_rank(rival) < ingress::conflict_rank(ingress)
-            && ingress::is_served(rival, &snapshot.classes)
+    let mut own: BTreeSet<String> = route_keys(ingress).into_iter().collect();
+    for other in &snapshot.conflicting {
+        if ingress::conflict_rank(other) < ingress::conflict_rank(ingress)
+            && ingress::is_served(other, &snapshot.classes)
         {
-            for claim in claims(rival).into_iter().filter(|claim| own.remove(claim)) {
-                let (namespace, name) = (rival.metadata.namespace.as_deref(), object::name(&rival.metadata));
-                let message = format!(
-                    "{claim} is served by the older Ingress {}/{name}",
-                    namespace.unwrap_or_default()
-                );
+            for key in route_keys(other).into_iter().filter(|key| own.remove(key)) {
+                let (namespace, name) = (other.metadata.namespace.as_deref(), object::name(&other.metadata));
+                let message =
+                    format!("{key} is served by the older Ingress {}/{name}", namespace.unwrap_or_default());
                 problems.push(("Conflict", message));
             }
         }
@@ -201,11 +203,12 @@ mod tests {
 
     #[test]
     fn events_say_what_does_not_work() {
-        let rivals = ["a", "b"].map(|name| Arc::new(ingress(name, CLASS))).to_vec();
+        let conflicting = ["a", "b"].map(|name| Arc::new(ingress(name, CLASS))).to_vec();
         let unusable_secrets = vec![("tls".to_owned(), "does not exist".to_owned())];
-        let younger = Snapshot { rivals: rivals.clone(), unusable_secrets, ..snapshot(ingress("b", CLASS)) };
+        let younger =
+            Snapshot { conflicting: conflicting.clone(), unusable_secrets, ..snapshot(ingress("b", CLASS)) };
         assert_eq!(reasons(&younger), ["BackendNotFound", "CertificateNotUsable", "Conflict"]);
-        assert_eq!(reasons(&Snapshot { rivals, ..snapshot(ingress("a", CLASS)) }), ["BackendNotFound"]);
+        assert_eq!(reasons(&Snapshot { conflicting, ..snapshot(ingress("a", CLASS)) }), ["BackendNotFound"]);
         assert_eq!(reasons(&snapshot(ingress("a", "nginx"))), ["ClassNotFound"]);
     }
 

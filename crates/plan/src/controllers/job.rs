@@ -64,7 +64,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let job = snapshot.job.as_deref();
     let strays: Vec<&Pod> =
         snapshot.uncounted.iter().map(|pod| &**pod).filter(|pod| is_stray(job, pod)).collect();
-    release(&strays, &mut plan);
+    remove_finalizers(&strays, &mut plan);
     if let Some((job, spec)) = job.and_then(|job| Some((job, job.spec.as_ref()?))) {
         plan_job(job, spec, &snapshot.pods, now, &mut plan);
     }
@@ -91,7 +91,7 @@ fn plan_job(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], now: Timestamp, plan: 
     }
     let pods = claim(job, pods, spec, plan);
     if object::is_deleting(&job.metadata) || is_finished(job) {
-        release(&pods, plan);
+        remove_finalizers(&pods, plan);
         expire(job, spec, now, plan);
         return;
     }
@@ -102,17 +102,17 @@ fn plan_job(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], now: Timestamp, plan: 
         status.start_time = Some(Time(now));
     }
     let verdict = outcome::decide(spec, &status, &pods, &tally, now);
-    let mut work = Vec::new();
+    let mut pod_writes = Vec::new();
     match &verdict {
-        Some(verdict) => conclude(job, verdict, &tally, &mut status, now, &mut work, plan),
+        Some(verdict) => finish(job, verdict, &tally, &mut status, now, &mut pod_writes, plan),
         None if suspended => {
             suspend(job, &mut status, now, plan);
-            work = pods::deletions(job, &tally.active);
+            pod_writes = pods::deletions(job, &tally.active);
         }
         None => {
             resume(job, &mut status, now, plan);
-            outcome::watch_deadline(spec, &status, plan);
-            work = pods::manage(job, spec, &pods, &tally, now, plan);
+            outcome::requeue_at_deadline(spec, &status, plan);
+            pod_writes = pods::manage(job, spec, &pods, &tally, now, plan);
         }
     }
     if job.status.as_ref() != Some(&status) {
@@ -120,12 +120,12 @@ fn plan_job(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], now: Timestamp, plan: 
         changed.status = Some(status);
         plan.write(Write::update_status(&changed));
     }
-    let counted: Vec<Write> = tally.to_release.iter().map(|pod| release_one(pod)).collect();
+    let counted: Vec<Write> = tally.to_release.iter().map(|pod| remove_finalizer(pod)).collect();
     if !counted.is_empty() {
         plan.actions.push(Action::Batch(counted));
     }
-    if !work.is_empty() {
-        plan.actions.push(Action::Batch(work));
+    if !pod_writes.is_empty() {
+        plan.actions.push(Action::Batch(pod_writes));
     }
 }
 
@@ -150,22 +150,22 @@ pub fn is_finished(job: &Job) -> bool {
 
 fn finished_at(job: &Job) -> Option<Timestamp> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
-    let last = conditions
-        .iter()
-        .find(|known| matches!(known.type_.as_str(), "Complete" | "Failed") && known.status == "True")?;
-    Some(last.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0))
+    let terminal = conditions.iter().find(|condition| {
+        matches!(condition.type_.as_str(), "Complete" | "Failed") && condition.status == "True"
+    })?;
+    Some(terminal.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0))
 }
 
 /// Lets pods go that no longer have to be counted.
-fn release(pods: &[&Pod], plan: &mut Plan) {
+fn remove_finalizers(pods: &[&Pod], plan: &mut Plan) {
     let writes: Vec<Write> =
-        pods.iter().filter(|pod| tally::is_tracked(pod)).map(|pod| release_one(pod)).collect();
+        pods.iter().filter(|pod| tally::is_tracked(pod)).map(|pod| remove_finalizer(pod)).collect();
     if !writes.is_empty() {
         plan.actions.push(Action::Batch(writes));
     }
 }
 
-fn release_one(pod: &Pod) -> Write {
+fn remove_finalizer(pod: &Pod) -> Write {
     let finalizers = pod.metadata.finalizers.iter().flatten();
     let rest: Vec<&String> = finalizers.filter(|one| *one != TRACKING_FINALIZER).collect();
     Write::merge(
@@ -199,25 +199,25 @@ fn expire(job: &Job, spec: &JobSpec, now: Timestamp, plan: &mut Plan) {
 }
 
 /// Moves a decided Job towards its end: its pods first, then the final condition.
-fn conclude(
+fn finish(
     job: &Job,
     verdict: &Verdict,
     tally: &Tally<'_>,
     status: &mut JobStatus,
     now: Timestamp,
-    work: &mut Vec<Write>,
+    pod_writes: &mut Vec<Write>,
     plan: &mut Plan,
 ) {
-    let (interim, last) =
+    let (interim, terminal) =
         if verdict.success { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") };
-    set(status, interim, "True", verdict.reason, &verdict.message, now);
+    set_condition(status, interim, "True", verdict.reason, &verdict.message, now);
     let done = tally.active.is_empty() && tally.terminating == 0 && tally.is_counted();
     if !done {
         plan.note(Reason::EndsPodsFirst { condition: interim.to_string(), pods: tally.active.len() });
-        *work = pods::deletions(job, &tally.active);
+        *pod_writes = pods::deletions(job, &tally.active);
         return;
     }
-    set(status, last, "True", verdict.reason, &verdict.message, now);
+    set_condition(status, terminal, "True", verdict.reason, &verdict.message, now);
     status.ready = Some(0);
     let regarding = object::reference(job);
     if verdict.success {
@@ -230,7 +230,7 @@ fn conclude(
 
 fn suspend(job: &Job, status: &mut JobStatus, now: Timestamp, plan: &mut Plan) {
     status.start_time = None;
-    if set(status, "Suspended", "True", "JobSuspended", "Job suspended", now) {
+    if set_condition(status, "Suspended", "True", "JobSuspended", "Job suspended", now) {
         plan.event(object::reference(job), Severity::Normal, "Suspended", "Job suspended");
     }
 }
@@ -239,14 +239,21 @@ fn resume(job: &Job, status: &mut JobStatus, now: Timestamp, plan: &mut Plan) {
     let mut conditions = status.conditions.iter().flatten();
     let was = conditions.any(|one| one.type_ == "Suspended" && one.status == "True");
     if was {
-        set(status, "Suspended", "False", "JobResumed", "Job resumed", now);
+        set_condition(status, "Suspended", "False", "JobResumed", "Job resumed", now);
         status.start_time = Some(Time(now));
         plan.event(object::reference(job), Severity::Normal, "Resumed", "Job resumed");
     }
 }
 
 /// Sets a condition; false if it had this status already.
-fn set(status: &mut JobStatus, kind: &str, value: &str, reason: &str, message: &str, now: Timestamp) -> bool {
+fn set_condition(
+    status: &mut JobStatus,
+    kind: &str,
+    value: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> bool {
     let conditions = status.conditions.get_or_insert_default();
     if conditions.iter().any(|one| one.type_ == kind && one.status == value) {
         return false;

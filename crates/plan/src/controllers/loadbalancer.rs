@@ -44,7 +44,7 @@ pub struct Snapshot {
 
 /// Whether a Service is ours, or was and still has our condition.
 #[must_use]
-pub fn concerns(service: &Service) -> bool {
+pub fn is_relevant(service: &Service) -> bool {
     is_ours(service) || condition(service).is_some()
 }
 
@@ -222,8 +222,8 @@ fn serves(service: &Service, slices: &[Arc<EndpointSlice>], node: &str) -> bool 
 /// Writes an assignment to the status, unless it is there, and tells what is new.
 fn publish(plan: &mut Plan, service: &Service, assignment: Assignment, now: Timestamp) {
     let has_moved = assignment.ingress != ingress(service);
-    let told = condition(service).map(|condition| condition.message.as_str());
-    let has_new_problem = assignment.problem.as_ref().map(|(_, message)| message.as_str()) != told;
+    let reported = condition(service).map(|condition| condition.message.as_str());
+    let has_new_problem = assignment.problem.as_ref().map(|(_, message)| message.as_str()) != reported;
     if !has_moved && !has_new_problem {
         return;
     }

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
     use crate::controllers::testing::at;
 
-    fn made(snapshot: &Snapshot) -> Vec<String> {
+    fn created(snapshot: &Snapshot) -> Vec<String> {
         let plan = plan(snapshot, at(1));
         plan.writes().map(|write| format!("{} {}", write.verb(), write.name())).collect()
     }
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn only_what_is_missing_is_made_where_a_node_can_be_asked() {
         let with = |has_source, has_service, has_reader: bool| {
-            made(&Snapshot { has_source, has_service, reader: has_reader.then(|| Arc::new(reader())) })
+            created(&Snapshot { has_source, has_service, reader: has_reader.then(|| Arc::new(reader())) })
         };
         assert_eq!(with(true, false, false), [format!("create {READER}"), format!("create {API_SERVICE}")]);
         assert_eq!(with(true, false, true), [format!("create {API_SERVICE}")]);
@@ -117,7 +117,7 @@ mod tests {
     fn the_reader_may_watch_also_where_an_older_version_made_it() {
         let with = |verbs: &[&str]| {
             let role = ClusterRole { rules: Some(vec![rule(verbs)]), ..reader() };
-            made(&Snapshot { has_source: true, has_service: true, reader: Some(Arc::new(role)) })
+            created(&Snapshot { has_source: true, has_service: true, reader: Some(Arc::new(role)) })
         };
         assert_eq!(with(&["get", "list"]), [format!("update {READER}")]);
         assert!(with(&["get", "list", "watch"]).is_empty());

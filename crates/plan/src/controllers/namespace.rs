@@ -20,9 +20,9 @@ use crate::reason::Reason;
 /// The finalizer that this controller removes.
 pub const FINALIZER: &str = "kubernetes";
 /// How soon to look again at contents that take their time (changes of pods are noticed at once).
-const LOOK_AGAIN: SignedDuration = SignedDuration::from_secs(1);
+const RECHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
 /// How soon to look again at a namespace that only an extension server's absence keeps, which can be for long.
-const DISCOVER_AGAIN: SignedDuration = SignedDuration::from_secs(5);
+const REDISCOVER_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 
 /// A kind and its objects.
 type Contents = (Kind, Vec<ObjectMeta>);
@@ -39,7 +39,7 @@ pub struct Snapshot {
     /// What could not be listed.
     pub list_failures: Vec<String>,
     /// Why objects of a kind could not be deleted when it was tried last, by kind.
-    pub refusals: BTreeMap<String, String>,
+    pub delete_failures: BTreeMap<String, String>,
 }
 
 /// Decides; see the module.
@@ -58,19 +58,19 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let empty = snapshot.contents.iter().all(|(_, objects)| objects.is_empty());
     if complete && empty {
         plan.note(Reason::NamespaceIsEmpty);
-        if is_held(namespace) {
-            tell(namespace, status(snapshot, &[], now), &mut plan);
-            plan.requeue(now.checked_add(LOOK_AGAIN).unwrap_or(Timestamp::MAX));
+        if has_other_finalizers(namespace) {
+            update_status(namespace, status(snapshot, &[], now), &mut plan);
+            plan.requeue(now.checked_add(RECHECK_INTERVAL).unwrap_or(Timestamp::MAX));
         }
         if plan.actions.is_empty() {
             plan.write(finalized(namespace));
         }
         return plan;
     }
-    let contents = next(&snapshot.contents);
-    let (refused, fresh): (Vec<Write>, Vec<Write>) = deletions(object::name(&namespace.metadata), contents)
+    let contents = next_to_delete(&snapshot.contents);
+    let (retries, fresh): (Vec<Write>, Vec<Write>) = deletions(object::name(&namespace.metadata), contents)
         .into_iter()
-        .partition(|write| snapshot.refusals.contains_key(&*write.kind().kind));
+        .partition(|write| snapshot.delete_failures.contains_key(&*write.kind().kind));
     if !fresh.is_empty() {
         plan.note(Reason::DeletesContent(fresh.len()));
         plan.actions.push(Action::Batch(fresh));
@@ -78,25 +78,25 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         plan.requeue(now);
         return plan;
     }
-    let pause = if empty { DISCOVER_AGAIN } else { LOOK_AGAIN };
-    plan.requeue(now.checked_add(pause).unwrap_or(Timestamp::MAX));
-    tell(namespace, status(snapshot, contents, now), &mut plan);
-    if !refused.is_empty() {
+    let delay = if empty { REDISCOVER_INTERVAL } else { RECHECK_INTERVAL };
+    plan.requeue(now.checked_add(delay).unwrap_or(Timestamp::MAX));
+    update_status(namespace, status(snapshot, contents, now), &mut plan);
+    if !retries.is_empty() {
         // Last: the first refusal ends the plan.
-        plan.actions.push(Action::Batch(refused));
+        plan.actions.push(Action::Batch(retries));
     }
     plan
 }
 
 /// Whether the namespace stays when this controller lets it go: others hold it too.
-fn is_held(namespace: &Namespace) -> bool {
+fn has_other_finalizers(namespace: &Namespace) -> bool {
     let own = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_deref()).unwrap_or_default();
     own.iter().any(|finalizer| finalizer != FINALIZER)
         || namespace.metadata.finalizers.as_ref().is_some_and(|all| !all.is_empty())
 }
 
 /// Writes the status if it says something new.
-fn tell(namespace: &Namespace, status: NamespaceStatus, plan: &mut Plan) {
+fn update_status(namespace: &Namespace, status: NamespaceStatus, plan: &mut Plan) {
     if namespace.status.as_ref() != Some(&status) {
         let mut changed = namespace.clone();
         changed.status = Some(status);
@@ -113,7 +113,7 @@ fn finalized(namespace: &Namespace) -> Write {
 }
 
 /// The contents whose turn it is.
-fn next(contents: &[Contents]) -> &[Contents] {
+fn next_to_delete(contents: &[Contents]) -> &[Contents] {
     let is_pods =
         |(kind, objects): &&Contents| kind.group.is_empty() && kind.plural == "pods" && !objects.is_empty();
     contents.iter().find(is_pods).map_or(contents, std::slice::from_ref)
@@ -144,7 +144,7 @@ fn status(snapshot: &Snapshot, contents: &[Contents], now: Timestamp) -> Namespa
     let mut set = |kind: &str, found: Option<(&'static str, String)>, fine: (&'static str, &'static str)| {
         let is = if found.is_some() { "True" } else { "False" };
         let (reason, message) = found.unwrap_or_else(|| (fine.0, fine.1.to_owned()));
-        let known = conditions.iter_mut().find(|known| known.type_ == kind);
+        let existing = conditions.iter_mut().find(|existing| existing.type_ == kind);
         let next = NamespaceCondition {
             type_: kind.to_owned(),
             status: is.to_owned(),
@@ -152,21 +152,21 @@ fn status(snapshot: &Snapshot, contents: &[Contents], now: Timestamp) -> Namespa
             message: Some(message),
             last_transition_time: Some(Time(now)),
         };
-        match known {
+        match existing {
             None => conditions.push(next),
-            Some(known) => {
+            Some(existing) => {
                 let since =
-                    (known.status == next.status).then(|| known.last_transition_time.clone()).flatten();
-                *known = next;
+                    (existing.status == next.status).then(|| existing.last_transition_time.clone()).flatten();
+                *existing = next;
                 if since.is_some() {
-                    known.last_transition_time = since;
+                    existing.last_transition_time = since;
                 }
             }
         }
     };
     set(
         "NamespaceDeletionDiscoveryFailure",
-        undiscovered(&snapshot.discovery_failures).map(|why| ("DiscoveryFailed", why)),
+        discovery_failure(&snapshot.discovery_failures).map(|why| ("DiscoveryFailed", why)),
         ("ResourcesDiscovered", "All resources successfully discovered"),
     );
     set(
@@ -176,7 +176,7 @@ fn status(snapshot: &Snapshot, contents: &[Contents], now: Timestamp) -> Namespa
     );
     set(
         "NamespaceDeletionContentFailure",
-        undeleted(snapshot).map(|why| ("ContentDeletionFailed", why)),
+        deletion_failure(snapshot).map(|why| ("ContentDeletionFailed", why)),
         ("ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
     );
     set(
@@ -193,7 +193,7 @@ fn status(snapshot: &Snapshot, contents: &[Contents], now: Timestamp) -> Namespa
 }
 
 /// What could not be discovered, as client-go says it.
-fn undiscovered(failures: &[String]) -> Option<String> {
+fn discovery_failure(failures: &[String]) -> Option<String> {
     let (count, all) = (failures.len(), failures.join(", "));
     let text = format!(
         "Discovery failed for some groups, {count} failing: unable to retrieve the complete list of server APIs: {all}"
@@ -202,9 +202,10 @@ fn undiscovered(failures: &[String]) -> Option<String> {
 }
 
 /// What could not be listed, and what did not let itself be deleted.
-fn undeleted(snapshot: &Snapshot) -> Option<String> {
-    let remains = |kind: &str| snapshot.contents.iter().any(|(known, _)| known.kind == kind);
-    let refusals = snapshot.refusals.iter().filter(|(kind, _)| remains(kind)).map(|(_, why)| why);
+fn deletion_failure(snapshot: &Snapshot) -> Option<String> {
+    let remains = |kind: &str| snapshot.contents.iter().any(|(existing, _)| existing.kind == kind);
+    let refusals =
+        snapshot.delete_failures.iter().filter(|(kind, _)| remains(kind)).map(|(_, message)| message);
     let mut all: Vec<&str> = snapshot.list_failures.iter().chain(refusals).map(String::as_str).collect();
     all.sort_unstable();
     let text = format!("Failed to delete all resource types, {} remaining: {}", all.len(), all.join(", "));
@@ -318,7 +319,7 @@ mod tests {
         let contents =
             vec![(Kind::of::<ConfigMap>(), vec![meta("kept")]), (Kind::of::<Secret>(), vec![meta("s")])];
         let mut facts = snapshot(contents);
-        facts.refusals.insert("ConfigMap".into(), "a webhook denied the request".into());
+        facts.delete_failures.insert("ConfigMap".into(), "a webhook denied the request".into());
         assert_eq!(plan(&facts, at(10)).writes().map(Write::name).collect::<Vec<_>>(), ["s"]);
         facts.contents.pop();
         let retries = plan(&facts, at(10));

@@ -45,15 +45,15 @@ pub struct Snapshot {
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
-    let taken = snapshot.nodes.iter().flat_map(|node| ranges(node)).filter_map(|range| range.parse().ok());
-    let mut free = Free::of(snapshot.range.cluster, taken);
-    for node in snapshot.nodes.iter().filter(|node| ranges(node).is_empty() && is_registered(node)) {
+    let taken = snapshot.nodes.iter().flat_map(|node| pod_cidrs(node)).filter_map(|range| range.parse().ok());
+    let mut free = FreeRanges::of(snapshot.range.cluster, taken);
+    for node in snapshot.nodes.iter().filter(|node| pod_cidrs(node).is_empty() && is_registered(node)) {
         if object::is_deleting(&node.metadata) {
             continue;
         }
         let name = object::name(&node.metadata);
         let mask = snapshot.range.node_mask;
-        let Some(range) = free.take(if is_small(node) { mask.max(SMALL_MASK) } else { mask }) else {
+        let Some(range) = free.allocate(if is_small(node) { mask.max(SMALL_MASK) } else { mask }) else {
             let message = format!("Node {name} status is now: CIDRNotAvailable");
             let regarding = object::reference(&**node);
             plan.event(regarding, Severity::Warning, "CIDRNotAvailable", message);
@@ -71,9 +71,9 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
 }
 
 /// The addresses that no node has: of each gap the first, and the one behind its last.
-struct Free(BTreeMap<u64, u64>);
+struct FreeRanges(BTreeMap<u64, u64>);
 
-impl Free {
+impl FreeRanges {
     fn of(cluster: Ipv4Net, taken: impl Iterator<Item = Ipv4Net>) -> Self {
         let bounds = |range: Ipv4Net| {
             (u64::from(range.network().to_bits()), u64::from(range.broadcast().to_bits()) + 1)
@@ -91,7 +91,7 @@ impl Free {
     }
 
     /// The first free range of this prefix length.
-    fn take(&mut self, mask: u8) -> Option<Ipv4Net> {
+    fn allocate(&mut self, mask: u8) -> Option<Ipv4Net> {
         let size = 1_u64 << 32_u8.checked_sub(mask)?;
         let (&gap, &end) = self.0.iter().find(|(gap, end)| gap.next_multiple_of(size) + size <= **end)?;
         let first = gap.next_multiple_of(size);
@@ -115,7 +115,7 @@ fn is_registered(node: &Node) -> bool {
 
 /// The ranges that a node has.
 #[must_use]
-pub fn ranges(node: &Node) -> Vec<&str> {
+pub fn pod_cidrs(node: &Node) -> Vec<&str> {
     let Some(spec) = node.spec.as_ref() else { return Vec::new() };
     let listed: Vec<&str> = spec.pod_cidrs.iter().flatten().map(String::as_str).collect();
     if listed.is_empty() {

@@ -22,7 +22,7 @@ use crate::action::{Patch, Plan, Severity, Target, Write, WrittenPart};
 use crate::autonomy;
 use crate::object;
 use crate::reason::Reason;
-pub use zones::{Admission, Zones};
+pub use zones::{EvictionPermit, Zones};
 
 /// How long a node may be silent, in seconds (`--node-monitor-grace-period` of kube-controller-manager).
 pub const GRACE_S: i64 = 50;
@@ -51,13 +51,13 @@ pub struct Snapshot {
     /// Whether this controller meets it for the first time.
     pub is_new: bool,
     /// Whether it is no more.
-    pub is_gone: bool,
+    pub is_deleted: bool,
     /// When its Lease, or its own status, was last seen to change, by this process' clock.
-    pub heard_at: Timestamp,
+    pub heartbeat_at: Timestamp,
     /// When the node's present `NoExecute` taints were first seen, for those without a time.
     pub tainted_at: Timestamp,
     /// Whether its pods may be evicted if it is not ready.
-    pub admission: Admission,
+    pub permit: EvictionPermit,
     /// The pods bound to it.
     pub pods: Vec<Arc<Pod>>,
 }
@@ -68,7 +68,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let node = &*snapshot.node;
     let name = object::name(&node.metadata);
-    if snapshot.is_gone {
+    if snapshot.is_deleted {
         let message = format!("Node {name} event: Removing Node {name} from Controller");
         plan.event(object::reference(node), Severity::Normal, "RemovingNode", message);
         return plan;
@@ -81,10 +81,10 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         plan.event(object::reference(node), Severity::Normal, "RegisteredNode", message);
     }
     let grace_s = if condition(node, "Ready").is_some() { GRACE_S } else { STARTUP_GRACE_S };
-    let silent_at = object::after(snapshot.heard_at, grace_s);
-    if silent_at <= now {
-        if let Some(changed) = silenced(node, now) {
-            plan.note(Reason::NodeIsSilent { node: name.to_string(), since: snapshot.heard_at });
+    let deadline = object::after(snapshot.heartbeat_at, grace_s);
+    if deadline <= now {
+        if let Some(changed) = with_unknown_conditions(node, now) {
+            plan.note(Reason::NodeIsSilent { node: name.to_string(), since: snapshot.heartbeat_at });
             plan.write(Write::update_status(&changed));
             let message = format!("Node {name} status is now: NodeNotReady");
             plan.event(object::reference(node), Severity::Normal, "NodeNotReady", message);
@@ -92,7 +92,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             return plan;
         }
     } else {
-        plan.requeue(silent_at);
+        plan.requeue(deadline);
     }
     let ready = condition(node, "Ready").map_or("", |ready| ready.status.as_str());
     if autonomy::is_node_away(node) {
@@ -104,13 +104,13 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             plan.write(not_ready(pod, "NodeNotReady", now));
         }
     }
-    if let Admission::Withheld { until, event } = &snapshot.admission {
+    if let EvictionPermit::Withheld { until, event } = &snapshot.permit {
         if let Some((reason, message)) = event {
             plan.event(object::reference(node), Severity::Warning, reason, message.clone());
         }
         until.iter().for_each(|until| plan.requeue(*until));
     }
-    let evicts = snapshot.admission == Admission::Granted && !autonomy::is_autonomous(node);
+    let evicts = snapshot.permit == EvictionPermit::Granted && !autonomy::is_autonomous(node);
     if let Some(patch) = taint_patch(node, ready, evicts, now) {
         let taints = patch["spec"]["taints"].as_array();
         if !taints.is_some_and(|taints| taints.iter().any(|taint| taint["effect"] == NO_EXECUTE)) {
@@ -124,31 +124,31 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
 }
 
 fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
-    node.status.as_ref()?.conditions.iter().flatten().find(|known| known.type_ == kind)
+    node.status.as_ref()?.conditions.iter().flatten().find(|existing| existing.type_ == kind)
 }
 
 /// The node with conditions that only a kubelet could vouch for set to unknown; `None` if they
 /// are so already.
-fn silenced(node: &Node, now: Timestamp) -> Option<Node> {
+fn with_unknown_conditions(node: &Node, now: Timestamp) -> Option<Node> {
     let mut node = node.clone();
     let status = node.status.get_or_insert_default();
     let conditions = status.conditions.get_or_insert_default();
     let mut changed = false;
     for kind in ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"] {
-        let known = conditions.iter_mut().find(|known| known.type_ == kind);
-        let (known, reason, message) = match known {
-            Some(known) if known.status == "Unknown" => continue,
-            Some(known) => (known, "NodeStatusUnknown", "Kubelet stopped posting node status."),
+        let existing = conditions.iter_mut().find(|existing| existing.type_ == kind);
+        let (existing, reason, message) = match existing {
+            Some(existing) if existing.status == "Unknown" => continue,
+            Some(existing) => (existing, "NodeStatusUnknown", "Kubelet stopped posting node status."),
             None => {
                 conditions.push(NodeCondition { type_: kind.to_owned(), ..Default::default() });
                 let Some(fresh) = conditions.last_mut() else { continue };
                 (fresh, "NodeStatusNeverUpdated", "Kubelet never posted node status.")
             }
         };
-        known.status = "Unknown".to_owned();
-        known.reason = Some(reason.to_owned());
-        known.message = Some(message.to_owned());
-        known.last_transition_time = Some(Time(now));
+        existing.status = "Unknown".to_owned();
+        existing.reason = Some(reason.to_owned());
+        existing.message = Some(message.to_owned());
+        existing.last_transition_time = Some(Time(now));
         changed = true;
     }
     changed.then_some(node)
@@ -175,19 +175,19 @@ fn not_ready(pod: &Pod, reason: &str, now: Timestamp) -> Write {
 fn taint_patch(node: &Node, ready: &str, evicts: bool, now: Timestamp) -> Option<serde_json::Value> {
     let spec = node.spec.clone().unwrap_or_default();
     let present = spec.taints.unwrap_or_default();
-    let mut wanted = wanted_taints(node, ready, spec.unschedulable == Some(true));
-    wanted.retain(|(_, effect)| evicts || *effect != NO_EXECUTE);
+    let mut desired = desired_taints(node, ready, spec.unschedulable == Some(true));
+    desired.retain(|(_, effect)| evicts || *effect != NO_EXECUTE);
     let is_ours = |taint: &Taint| {
         let key = taint.key.as_str();
         (matches!(key, NOT_READY | UNREACHABLE) && matches!(taint.effect.as_str(), NO_SCHEDULE | NO_EXECUTE))
             || (taint.effect == NO_SCHEDULE
-                && (key == UNSCHEDULABLE || PRESSURES.iter().any(|(_, known)| *known == key)))
+                && (key == UNSCHEDULABLE || PRESSURES.iter().any(|(_, existing)| *existing == key)))
     };
-    let is_wanted =
-        |taint: &Taint| wanted.iter().any(|(key, effect)| taint.key == *key && taint.effect == *effect);
+    let is_desired =
+        |taint: &Taint| desired.iter().any(|(key, effect)| taint.key == *key && taint.effect == *effect);
     let mut next: Vec<Taint> =
-        present.iter().filter(|taint| !is_ours(taint) || is_wanted(taint)).cloned().collect();
-    for (key, effect) in &wanted {
+        present.iter().filter(|taint| !is_ours(taint) || is_desired(taint)).cloned().collect();
+    for (key, effect) in &desired {
         if !next.iter().any(|taint| taint.key == *key && taint.effect == *effect) {
             next.push(Taint {
                 key: (*key).to_owned(),
@@ -206,22 +206,22 @@ fn taint_patch(node: &Node, ready: &str, evicts: bool, now: Timestamp) -> Option
     })
 }
 
-fn wanted_taints(node: &Node, ready: &str, unschedulable: bool) -> Vec<(&'static str, &'static str)> {
-    let mut wanted = Vec::new();
+fn desired_taints(node: &Node, ready: &str, unschedulable: bool) -> Vec<(&'static str, &'static str)> {
+    let mut desired = Vec::new();
     match ready {
         "True" => {}
-        "False" => wanted.extend([(NOT_READY, NO_SCHEDULE), (NOT_READY, NO_EXECUTE)]),
-        "Unknown" => wanted.extend([(UNREACHABLE, NO_SCHEDULE), (UNREACHABLE, NO_EXECUTE)]),
+        "False" => desired.extend([(NOT_READY, NO_SCHEDULE), (NOT_READY, NO_EXECUTE)]),
+        "Unknown" => desired.extend([(UNREACHABLE, NO_SCHEDULE), (UNREACHABLE, NO_EXECUTE)]),
         // The kubelet has yet to speak: nothing is sent there, nothing there is ended.
-        _ => wanted.push((NOT_READY, NO_SCHEDULE)),
+        _ => desired.push((NOT_READY, NO_SCHEDULE)),
     }
     for (kind, key) in PRESSURES {
-        if condition(node, kind).is_some_and(|known| known.status == "True") {
-            wanted.push((key, NO_SCHEDULE));
+        if condition(node, kind).is_some_and(|existing| existing.status == "True") {
+            desired.push((key, NO_SCHEDULE));
         }
     }
     if unschedulable {
-        wanted.push((UNSCHEDULABLE, NO_SCHEDULE));
+        desired.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
-    wanted
+    desired
 }

@@ -41,7 +41,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     match &snapshot.node {
         Some(node) if is_out_of_service(node) => {
             for pod in snapshot.pods.iter().filter(|pod| object::is_deleting(&pod.metadata)) {
-                remove(pod, None, now, &mut plan);
+                force_delete(pod, None, now, &mut plan);
             }
         }
         Some(_) => {}
@@ -53,7 +53,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
                 return plan;
             }
             for pod in &snapshot.pods {
-                remove(pod, Some("PodGC: node no longer exists"), now, &mut plan);
+                force_delete(pod, Some("PodGC: node no longer exists"), now, &mut plan);
             }
         }
     }
@@ -61,9 +61,9 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
 }
 
 /// Deletes a pod without grace; one that had not ended has failed, as its owner is to know.
-fn remove(pod: &Pod, why: Option<&str>, now: Timestamp, plan: &mut Plan) {
+fn force_delete(pod: &Pod, disruption: Option<&str>, now: Timestamp, plan: &mut Plan) {
     if !object::is_finished(pod) {
-        let condition = why.map(|message| object::disruption_target("DeletionByPodGC", message, now));
+        let condition = disruption.map(|message| object::disruption_target("DeletionByPodGC", message, now));
         let conditions: Vec<_> = condition.into_iter().collect();
         let patch = json!({
             "metadata": { "uid": pod.metadata.uid },

@@ -67,7 +67,7 @@ pub(super) fn plan_for<O: TypedObject>(
     owner: &O,
     snapshot: &Snapshot,
     now: Timestamp,
-    tell: impl FnOnce(ReplicaSetStatus) -> Option<Write>,
+    status_write: impl FnOnce(ReplicaSetStatus) -> Option<Write>,
 ) -> Plan {
     let set = &*snapshot.replica_set;
     let Some(spec) = set.spec.as_ref() else { return Plan::default() };
@@ -80,29 +80,29 @@ pub(super) fn plan_for<O: TypedObject>(
     let claimed = object::claim_pods(owner, &spec.selector, &snapshot.pods, may_adopt, &[], &mut plan);
     let active: Vec<&Pod> = claimed.iter().copied().filter(|pod| object::is_active(pod)).collect();
 
-    let mut manage = Vec::new();
+    let mut pod_writes = Vec::new();
     if !object::is_deleting(&set.metadata) {
-        let wanted = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
-        if active.len() < wanted {
-            let missing = (wanted - active.len()).min(BURST_PODS_MAX);
-            plan.note(Reason::TooFewPods { active: active.len(), desired: wanted, created: missing });
-            manage = creations(owner, set, missing);
-        } else if active.len() > wanted {
-            let surplus = (active.len() - wanted).min(BURST_PODS_MAX);
-            plan.note(Reason::TooManyPods { active: active.len(), desired: wanted, deleted: surplus });
-            manage = deletions(owner, &active, surplus, &snapshot.related_per_node, now);
+        let desired = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
+        if active.len() < desired {
+            let missing = (desired - active.len()).min(BURST_PODS_MAX);
+            plan.note(Reason::TooFewPods { active: active.len(), desired, created: missing });
+            pod_writes = creations(owner, set, missing);
+        } else if active.len() > desired {
+            let surplus = (active.len() - desired).min(BURST_PODS_MAX);
+            plan.note(Reason::TooManyPods { active: active.len(), desired, deleted: surplus });
+            pod_writes = deletions(owner, &active, surplus, &snapshot.related_per_node, now);
         }
     }
 
-    let next = status::of(snapshot, &claimed, now, &mut plan);
+    let next = status::compute(snapshot, &claimed, now, &mut plan);
     // While pods come and go the watch will soon ask again, and that status will be true for
     // longer; but a failure must be told before it is repeated.
-    let quiet = manage.is_empty() || snapshot.failure.is_some();
-    if quiet && let Some(write) = tell(next) {
+    let writes_status = pod_writes.is_empty() || snapshot.failure.is_some();
+    if writes_status && let Some(write) = status_write(next) {
         plan.write(write);
     }
-    if !manage.is_empty() {
-        plan.actions.push(Action::Batch(manage));
+    if !pod_writes.is_empty() {
+        plan.actions.push(Action::Batch(pod_writes));
     }
     plan
 }
@@ -112,7 +112,7 @@ fn creations<O: TypedObject>(owner: &O, set: &ReplicaSet, count: usize) -> Vec<W
     let pod = pod_from(&template, &set.metadata, object::controller_reference(owner));
     let write = Write::create(&pod).with_events(OutcomeEvents {
         regarding: object::reference(owner),
-        done: ("SuccessfulCreate", "Created pod: "),
+        succeeded: ("SuccessfulCreate", "Created pod: "),
         failed: ("FailedCreate", "Error creating: "),
     });
     vec![write; count]
@@ -129,7 +129,7 @@ fn deletions<O: TypedObject>(
     ranked.sort_by(|a, b| ranking::compare(a, b, related_per_node, now));
     let outcome_events = OutcomeEvents {
         regarding: object::reference(owner),
-        done: ("SuccessfulDelete", "Deleted pod: "),
+        succeeded: ("SuccessfulDelete", "Deleted pod: "),
         failed: ("FailedDelete", "Error deleting: "),
     };
     let surplus = ranked.into_iter().take(count);
@@ -138,7 +138,7 @@ fn deletions<O: TypedObject>(
 
 /// A pod of `template`, managed by `owner`, whose name the API server makes up from the owner's.
 #[must_use]
-pub fn pod_from(template: &PodTemplateSpec, owner: &ObjectMeta, by: OwnerReference) -> Pod {
+pub fn pod_from(template: &PodTemplateSpec, owner: &ObjectMeta, owner_ref: OwnerReference) -> Pod {
     let meta = template.metadata.clone().unwrap_or_default();
     Pod {
         metadata: ObjectMeta {
@@ -147,7 +147,7 @@ pub fn pod_from(template: &PodTemplateSpec, owner: &ObjectMeta, by: OwnerReferen
             labels: meta.labels,
             annotations: meta.annotations,
             finalizers: meta.finalizers,
-            owner_references: Some(vec![by]),
+            owner_references: Some(vec![owner_ref]),
             ..ObjectMeta::default()
         },
         spec: template.spec.clone(),

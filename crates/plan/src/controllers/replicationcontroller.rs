@@ -31,13 +31,13 @@ pub struct Snapshot {
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let controller = &*snapshot.controller;
-    let facts = replicaset::Snapshot {
-        replica_set: Arc::new(as_set(controller)),
+    let converted = replicaset::Snapshot {
+        replica_set: Arc::new(to_replica_set(controller)),
         pods: snapshot.pods.clone(),
         related_per_node: per_node(snapshot),
         failure: snapshot.failure.clone(),
     };
-    replicaset::plan_for(controller, &facts, now, |status| {
+    replicaset::plan_for(controller, &converted, now, |status| {
         let status = Some(status_of(status));
         (controller.status != status)
             .then(|| Write::update_status(&ReplicationController { status, ..controller.clone() }))
@@ -60,7 +60,7 @@ fn per_node(snapshot: &Snapshot) -> HashMap<String, usize> {
 }
 
 /// The ReplicaSet that does the same. Of the status it has the conditions, which are carried on.
-fn as_set(controller: &ReplicationController) -> ReplicaSet {
+fn to_replica_set(controller: &ReplicationController) -> ReplicaSet {
     let spec = controller.spec.clone().map(|spec| ReplicaSetSpec {
         min_ready_seconds: spec.min_ready_seconds,
         replicas: spec.replicas,

@@ -68,8 +68,8 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
             metadata.annotations = Some([(key.to_owned(), text.to_owned())].into());
             plan.write(Write::create(&ConfigMap { metadata, data, ..ConfigMap::default() }));
         }
-        Some(known) if known.data != data => {
-            plan.write(Write::update(&ConfigMap { data, ..known.clone() }));
+        Some(existing) if existing.data != data => {
+            plan.write(Write::update(&ConfigMap { data, ..existing.clone() }));
         }
         Some(_) => {}
     }

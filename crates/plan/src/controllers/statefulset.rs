@@ -28,7 +28,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
-use super::history::{History, Subject};
+use super::history::{History, RevisionOwner};
 use crate::action::{Action, Plan, Severity, Write};
 use crate::object;
 use rollout::Rollout;
@@ -68,7 +68,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let may_adopt = |pod: &Pod| !object::is_finished(pod);
     let pods = object::claim_pods(set, &spec.selector, named, may_adopt, &[], &mut plan);
     let old = set.status.clone().unwrap_or_default();
-    let subject = Subject {
+    let subject = RevisionOwner {
         owner: set,
         selector: &spec.selector,
         template: &spec.template,
@@ -93,23 +93,23 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         |at| rollout.is_surplus(at),
         &mut plan,
     );
-    let work = rollout.work(&pods, &mut plan);
-    let next = status::of(&rollout, &pods, history.collisions, &mut plan);
+    let writes = rollout.next_writes(&pods, &mut plan);
+    let next = status::compute(&rollout, &pods, history.collisions, &mut plan);
     // While pods come and go the watch will soon ask again; but that the template was seen is
     // what `kubectl rollout status` waits for.
-    let is_news = old.observed_generation != next.observed_generation;
-    if set.status.as_ref() != Some(&next) && (work.is_empty() || is_news) {
+    let is_new_generation = old.observed_generation != next.observed_generation;
+    if set.status.as_ref() != Some(&next) && (writes.is_empty() || is_new_generation) {
         let mut changed = StatefulSet::clone(set);
         changed.status = Some(next);
         plan.write(Write::update_status(&changed));
     }
-    if work.is_empty() {
+    if writes.is_empty() {
         let mut in_use: BTreeSet<&str> = pods.iter().filter_map(|pod| revision_of(pod)).collect();
         in_use.insert(object::name(&rollout.current.metadata));
         history.prune(&in_use, spec.revision_history_limit, &mut plan);
     }
-    if !work.is_empty() {
-        plan.actions.push(Action::Batch(work));
+    if !writes.is_empty() {
+        plan.actions.push(Action::Batch(writes));
     }
     plan
 }

@@ -156,22 +156,22 @@ pub(crate) struct World {
     pub(crate) revisions: Vec<ControllerRevision>,
     /// The last status that a plan wrote.
     pub(crate) status: Option<Value>,
-    made: usize,
+    created: usize,
 }
 
 impl World {
     /// Carries out a plan, and tells what it wrote: `create web-0`, `delete web-1`.
     pub(crate) fn apply(&mut self, plan: &Plan) -> Vec<String> {
-        let mut told = Vec::new();
+        let mut summary = Vec::new();
         for write in plan.writes() {
             let kind = write.kind().kind.to_string();
             match write {
                 Write::Create { object, .. } if kind == "Pod" => {
-                    told.push(format!("create {}", self.create(object)))
+                    summary.push(format!("create {}", self.create(object)))
                 }
                 Write::Delete { target, .. } if kind == "Pod" => {
                     self.pods.retain(|pod| pod.metadata.name.as_ref() != Some(&target.name));
-                    told.push(format!("delete {}", target.name));
+                    summary.push(format!("delete {}", target.name));
                 }
                 Write::Create { object, .. } if kind == "ControllerRevision" => {
                     self.revisions.push(serde_json::from_value(object.clone()).unwrap());
@@ -184,19 +184,19 @@ impl World {
                     self.revisions.retain(|one| one.metadata.name.as_ref() != Some(&target.name));
                 }
                 Write::Update { object, .. } => self.status = Some(object["status"].clone()),
-                other => told.push(format!("{} {kind} {}", other.verb(), other.name())),
+                other => summary.push(format!("{} {kind} {}", other.verb(), other.name())),
             }
         }
-        told
+        summary
     }
 
     fn create(&mut self, object: &Value) -> String {
         let mut pod: Pod = serde_json::from_value(object.clone()).unwrap();
-        self.made += 1;
+        self.created += 1;
         let prefix = pod.metadata.generate_name.take();
-        let name = pod.metadata.name.take().unwrap_or_else(|| format!("{}{}", prefix.unwrap(), self.made));
-        pod.metadata.uid = Some(format!("uid-{name}-{}", self.made));
-        pod.metadata.creation_timestamp = Some(Time(at(i64::try_from(self.made).unwrap())));
+        let name = pod.metadata.name.take().unwrap_or_else(|| format!("{}{}", prefix.unwrap(), self.created));
+        pod.metadata.uid = Some(format!("uid-{name}-{}", self.created));
+        pod.metadata.creation_timestamp = Some(Time(at(i64::try_from(self.created).unwrap())));
         pod.metadata.name = Some(name.clone());
         assert!(self.pods.iter().all(|known| known.metadata.name != pod.metadata.name), "{name} twice");
         self.pods.push(pod);

@@ -11,12 +11,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::action::{Plan, Write};
 use crate::object;
-use crate::storage::claim::of_pod;
+use crate::storage::claim::pod_claim_names;
 
 /// Keeps claims.
-const OF_CLAIMS: &str = "kubernetes.io/pvc-protection";
+const PVC_FINALIZER: &str = "kubernetes.io/pvc-protection";
 /// Keeps volumes.
-const OF_VOLUMES: &str = "kubernetes.io/pv-protection";
+const PV_FINALIZER: &str = "kubernetes.io/pv-protection";
 
 /// What may be let go.
 #[derive(Clone, Debug)]
@@ -34,17 +34,19 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     match snapshot {
         Snapshot::Claim(claim, pods) => {
             let name = object::name(&claim.metadata);
-            if holds(&claim.metadata, OF_CLAIMS) && !pods.iter().any(|pod| uses(pod, name)) {
+            if is_deletion_candidate(&claim.metadata, PVC_FINALIZER)
+                && !pods.iter().any(|pod| uses(pod, name))
+            {
                 let mut free = (**claim).clone();
-                release(&mut free.metadata, OF_CLAIMS);
+                remove_finalizer(&mut free.metadata, PVC_FINALIZER);
                 plan.write(Write::update(&free));
             }
         }
         Snapshot::Volume(volume) => {
             let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
-            if holds(&volume.metadata, OF_VOLUMES) && phase != Some("Bound") {
+            if is_deletion_candidate(&volume.metadata, PV_FINALIZER) && phase != Some("Bound") {
                 let mut free = (**volume).clone();
-                release(&mut free.metadata, OF_VOLUMES);
+                remove_finalizer(&mut free.metadata, PV_FINALIZER);
                 plan.write(Write::update(&free));
             }
         }
@@ -53,11 +55,11 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
 }
 
 /// Whether nothing but a finalizer may keep an object that was deleted.
-fn holds(meta: &ObjectMeta, finalizer: &str) -> bool {
+fn is_deletion_candidate(meta: &ObjectMeta, finalizer: &str) -> bool {
     object::is_deleting(meta) && meta.finalizers.iter().flatten().any(|one| one == finalizer)
 }
 
-fn release(meta: &mut ObjectMeta, finalizer: &str) {
+fn remove_finalizer(meta: &mut ObjectMeta, finalizer: &str) {
     if let Some(finalizers) = &mut meta.finalizers {
         finalizers.retain(|one| one != finalizer);
     }
@@ -67,7 +69,9 @@ fn release(meta: &mut ObjectMeta, finalizer: &str) {
 fn uses(pod: &Pod, claim: &str) -> bool {
     let has_node = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    has_node && !matches!(phase, Some("Succeeded" | "Failed")) && of_pod(pod).any(|name| name == claim)
+    has_node
+        && !matches!(phase, Some("Succeeded" | "Failed"))
+        && pod_claim_names(pod).any(|name| name == claim)
 }
 
 #[cfg(test)]
@@ -105,7 +109,8 @@ mod tests {
             ("p-data", vec![pod("Running", Some("n"), own)], false),
         ];
         for (name, pods, goes) in rows {
-            let claim = PersistentVolumeClaim { metadata: deleted(name, OF_CLAIMS), ..Default::default() };
+            let claim =
+                PersistentVolumeClaim { metadata: deleted(name, PVC_FINALIZER), ..Default::default() };
             let plan = plan(&Snapshot::Claim(Arc::new(claim), pods.clone()), at(2));
             let left = plan.writes().map(|write| match write {
                 Write::Update { object, .. } => object["metadata"]["finalizers"].clone(),
@@ -123,7 +128,7 @@ mod tests {
         for (phase, goes) in [("Bound", false), ("Released", true), ("Available", true)] {
             let mut volume: PersistentVolume =
                 serde_json::from_value(json!({"status": {"phase": phase}})).unwrap();
-            volume.metadata = deleted("v", OF_VOLUMES);
+            volume.metadata = deleted("v", PV_FINALIZER);
             let plan = plan(&Snapshot::Volume(Arc::new(volume)), at(2));
             assert_eq!(plan.writes().count(), usize::from(goes), "{phase}");
         }

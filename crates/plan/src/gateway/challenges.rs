@@ -56,7 +56,7 @@ pub fn token(path: &str) -> Option<&str> {
 
 /// The answer to HTTP-01, if the token is this challenge's.
 #[must_use]
-pub fn http_answer<'a>(challenge: &'a Secret, token: &str) -> Option<&'a [u8]> {
-    let answer = challenge.data.as_ref()?.get(KEY_AUTHORIZATION)?.0.as_slice();
-    answer.strip_prefix(token.as_bytes())?.starts_with(b".").then_some(answer)
+pub fn http_response<'a>(challenge: &'a Secret, token: &str) -> Option<&'a [u8]> {
+    let body = challenge.data.as_ref()?.get(KEY_AUTHORIZATION)?.0.as_slice();
+    body.strip_prefix(token.as_bytes())?.starts_with(b".").then_some(body)
 }

@@ -38,7 +38,7 @@ pub struct Snapshot {
     /// The original.
     pub reference: Reference,
     /// Whether a route names it.
-    pub is_wanted: bool,
+    pub is_referenced: bool,
     /// What it has; `None` where it does not exist.
     pub material: Option<Material>,
     /// The copy.
@@ -50,12 +50,12 @@ pub struct Snapshot {
 /// Makes, renews or removes one copy. The namespace comes with the first that is wanted.
 pub fn plan(snapshot: &Snapshot) -> Plan {
     let mut plan = Plan::default();
-    if snapshot.is_wanted {
+    if snapshot.is_referenced {
         prepare_namespace(snapshot.namespace.as_deref(), &mut plan);
     }
-    match (snapshot.material.as_ref().filter(|_| snapshot.is_wanted), snapshot.copy.as_deref()) {
+    match (snapshot.material.as_ref().filter(|_| snapshot.is_referenced), snapshot.copy.as_deref()) {
         (Some(material), None) => plan.write(Write::create(&copy(&snapshot.reference, material))),
-        (Some(material), Some(copy)) if of_secret(copy) != *material => {
+        (Some(material), Some(copy)) if secret_material(copy) != *material => {
             plan.write(Write::update(&Secret { data: Some(material.clone()), ..copy.clone() }));
         }
         (None, Some(copy)) => plan.write(Write::delete(copy)),
@@ -97,14 +97,14 @@ pub fn original(copy: &Secret) -> Option<Reference> {
 }
 
 /// What is copied of a Secret.
-pub fn of_secret(secret: &Secret) -> Material {
+pub fn secret_material(secret: &Secret) -> Material {
     let entries = secret.data.iter().flatten();
     let copied = entries.filter(|(key, _)| [CERTIFICATE, PRIVATE_KEY, AUTHORITIES].contains(&key.as_str()));
     copied.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// What is copied of a ConfigMap.
-pub fn of_config_map(map: &ConfigMap) -> Material {
+pub fn config_map_material(map: &ConfigMap) -> Material {
     let text = map.data.as_ref().and_then(|data| data.get(AUTHORITIES));
     text.map(|text| (AUTHORITIES.to_owned(), ByteString(text.clone().into_bytes()))).into_iter().collect()
 }
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(original(&made).as_ref(), Some(&reference));
         let readable = json!({"metadata": {"name": NAMESPACE, "annotations": {IS_READABLE: "true"}}});
         let namespace: Option<Arc<Namespace>> = Some(Arc::new(serde_json::from_value(readable).unwrap()));
-        for (is_wanted, original, has_copy, verbs) in [
+        for (is_referenced, original, has_copy, verbs) in [
             (true, Some("a"), false, &["create"][..]),
             (true, Some("a"), true, &[]),
             (true, Some("b"), true, &["update"]),
@@ -155,7 +155,7 @@ mod tests {
         ] {
             let snapshot = Snapshot {
                 reference: reference.clone(),
-                is_wanted,
+                is_referenced,
                 material: original.map(material),
                 copy: has_copy.then(|| Arc::clone(&made)),
                 namespace: namespace.clone(),
@@ -168,6 +168,6 @@ mod tests {
     fn other_keys_of_a_secret_stay_where_they_are() {
         let mut data = material("a");
         data.insert("password".to_owned(), ByteString(b"p".to_vec()));
-        assert_eq!(of_secret(&Secret { data: Some(data), ..Secret::default() }), material("a"));
+        assert_eq!(secret_material(&Secret { data: Some(data), ..Secret::default() }), material("a"));
     }
 }

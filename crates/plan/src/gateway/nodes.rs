@@ -40,8 +40,8 @@ impl OpenPorts {
     /// Entries that are no ports are left out.
     pub fn parse(text: &str) -> Self {
         let entry = |entry: &str| {
-            let (asked, open) = entry.split_once('=')?;
-            Some((asked.parse().ok()?, open.parse().ok()))
+            let (requested, open) = entry.split_once('=')?;
+            Some((requested.parse().ok()?, open.parse().ok()))
         };
         Self(text.split(',').filter_map(entry).collect())
     }
@@ -49,8 +49,8 @@ impl OpenPorts {
 
 impl fmt::Display for OpenPorts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (asked, open)) in self.0.iter().enumerate() {
-            write!(f, "{}{asked}=", if index == 0 { "" } else { "," })?;
+        for (index, (requested, open)) in self.0.iter().enumerate() {
+            write!(f, "{}{requested}=", if index == 0 { "" } else { "," })?;
             if let Some(open) = open {
                 write!(f, "{open}")?;
             }

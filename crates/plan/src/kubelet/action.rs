@@ -74,7 +74,7 @@ pub struct Stop {
     /// Ids of containers that are to end before this one is asked to, as long as there is grace left.
     pub after: Vec<String>,
     /// The message of the event.
-    pub why: String,
+    pub message: String,
 }
 
 /// An event that a decision (rather than an action) gives rise to.

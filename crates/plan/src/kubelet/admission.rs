@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use super::{Eviction, NodeFacts, full_name};
-use crate::admission::pod_security::is_own_sysctl;
+use crate::admission::pod_security::is_safe_sysctl;
 use crate::node_selector::matches_required;
 use crate::scheduler::pod_info::HostPort;
 use crate::scheduler::resources::Resources;
@@ -12,8 +12,8 @@ use crate::scheduler::resources::Resources;
 /// Why there is no room for a pod that asks for `asks` beside `pods` others that ask for `others`
 /// together. A node that does not know yet what it has takes every pod.
 #[must_use]
-pub fn refusal(
-    asks: &Resources,
+pub fn resource_rejection(
+    requested: &Resources,
     others: &Resources,
     pods: usize,
     pods_max: usize,
@@ -22,50 +22,52 @@ pub fn refusal(
     let count = |number: usize| i128::try_from(number).unwrap_or(i128::MAX);
     let amounts = [
         ("OutOfpods", "pods", 1, count(pods), count(pods_max)),
-        ("OutOfcpu", "cpu", asks.milli_cpu.into(), others.milli_cpu.into(), node.allocatable_cpu_milli),
-        ("OutOfmemory", "memory", asks.memory.into(), others.memory.into(), node.allocatable_memory),
+        ("OutOfcpu", "cpu", requested.milli_cpu.into(), others.milli_cpu.into(), node.allocatable_cpu_milli),
+        ("OutOfmemory", "memory", requested.memory.into(), others.memory.into(), node.allocatable_memory),
         (
             "OutOfephemeral-storage",
             "ephemeral-storage",
-            asks.ephemeral_storage.into(),
+            requested.ephemeral_storage.into(),
             others.ephemeral_storage.into(),
             node.allocatable_ephemeral,
         ),
     ];
     let mut amounts = amounts.into_iter();
-    let lacks =
-        |(_, _, asks, used, has): &(_, _, i128, i128, i128)| *has > 0 && *asks > 0 && asks + used > *has;
-    amounts.find(lacks).map(|(reason, resource, asks, used, has)| {
+    let lacks = |(_, _, requested, used, capacity): &(_, _, i128, i128, i128)| {
+        *capacity > 0 && *requested > 0 && requested + used > *capacity
+    };
+    amounts.find(lacks).map(|(reason, resource, requested, used, capacity)| {
         rejection(
             reason,
-            &format!("Node didn't have enough resource: {resource}, requested: {asks}, used: {used}, capacity: {has}"),
+            &format!("Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"),
         )
     })
 }
 
 /// Why a pod cannot have `asks` shares of a device, of which the node has `has` and others have `used`.
 #[must_use]
-pub fn device_refusal(resource: &str, asks: i64, used: i64, has: i64) -> Option<Eviction> {
-    let why = || {
+pub fn device_rejection(resource: &str, requested: i64, used: i64, capacity: i64) -> Option<Eviction> {
+    let message = || {
         format!(
-            "Node didn't have enough resource: {resource}, requested: {asks}, used: {used}, capacity: {has}"
+            "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
         )
     };
-    (asks > 0 && asks.saturating_add(used) > has).then(|| rejection("UnexpectedAdmissionError", &why()))
+    (requested > 0 && requested.saturating_add(used) > capacity)
+        .then(|| rejection("UnexpectedAdmissionError", &message()))
 }
 
 /// Why a pod may not run on any node that lets pods change only what is their own: it asks for a kernel
 /// setting of the machine.
 #[must_use]
-pub fn forbidden(spec: &PodSpec) -> Option<Eviction> {
-    let wanted = spec.security_context.as_ref()?.sysctls.as_ref()?;
-    let why = wanted.iter().find_map(|sysctl| {
+pub fn sysctl_rejection(spec: &PodSpec) -> Option<Eviction> {
+    let sysctls = spec.security_context.as_ref()?.sysctls.as_ref()?;
+    let message = sysctls.iter().find_map(|sysctl| {
         let name = dotted_sysctl(&sysctl.name);
         let shared = match name.split('.').next() {
             Some("kernel") => ("ipc", spec.host_ipc),
             _ => ("net", spec.host_network),
         };
-        match (is_own_sysctl(&name), shared) {
+        match (is_safe_sysctl(&name), shared) {
             (false, _) => Some(format!("{name:?} not allowlisted")),
             (true, (namespace, Some(true))) => {
                 Some(format!("{name:?} not allowed with host {namespace} enabled"))
@@ -73,18 +75,20 @@ pub fn forbidden(spec: &PodSpec) -> Option<Eviction> {
             _ => None,
         }
     })?;
-    Some(rejection("SysctlForbidden", &format!("forbidden sysctl: {why}")))
+    Some(rejection("SysctlForbidden", &format!("forbidden sysctl: {message}")))
 }
 
 /// Why a container may not be started that is to run as root where its pod forbids that. A guest has no user,
 /// so that nothing is wrong where none is named.
 #[must_use]
-pub fn root_refusal(pod: &Pod, container: &Container) -> Option<String> {
+pub fn non_root_violation(pod: &Pod, container: &Container) -> Option<String> {
     let own = container.security_context.as_ref();
-    let of_pod = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    let non_root =
-        own.and_then(|own| own.run_as_non_root).or(of_pod.and_then(|of_pod| of_pod.run_as_non_root));
-    let user = own.and_then(|own| own.run_as_user).or(of_pod.and_then(|of_pod| of_pod.run_as_user));
+    let pod_context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let non_root = own
+        .and_then(|own| own.run_as_non_root)
+        .or(pod_context.and_then(|pod_context| pod_context.run_as_non_root));
+    let user =
+        own.and_then(|own| own.run_as_user).or(pod_context.and_then(|pod_context| pod_context.run_as_user));
     (non_root == Some(true) && user == Some(0)).then(|| {
         let (pod, name) = (full_name(pod), &container.name);
         format!("container's runAsUser breaks non-root policy (pod: {pod:?}, container: {name})")
@@ -115,18 +119,18 @@ pub fn failed_predicate<'a>(
     mut taken: impl Iterator<Item = &'a HostPort>,
     node: &NodeFacts,
 ) -> Option<Eviction> {
-    let is_meant = match (&pod.spec, &node.object) {
+    let matches_node = match (&pod.spec, &node.object) {
         (Some(spec), Some(node)) if !is_scheduled(pod) => matches_required(spec, node),
         _ => true,
     };
-    let (reason, why) = if !is_meant {
+    let (reason, message) = if !matches_node {
         ("NodeAffinity", "node(s) didn't match Pod's node affinity/selector")
     } else if taken.any(|one| ports.iter().any(|port| port.conflicts(one))) {
         ("NodePorts", "node(s) didn't have free ports for the requested pod ports")
     } else {
         return None;
     };
-    Some(rejection(reason, &format!("Predicate {reason} failed: {why}")))
+    Some(rejection(reason, &format!("Predicate {reason} failed: {message}")))
 }
 
 fn is_scheduled(pod: &Pod) -> bool {
@@ -134,8 +138,8 @@ fn is_scheduled(pod: &Pod) -> bool {
     conditions.any(|condition| condition.type_ == "PodScheduled" && condition.status == "True")
 }
 
-fn rejection(reason: &'static str, why: &str) -> Eviction {
-    Eviction { reason, message: format!("Pod was rejected: {why}"), grace_s: 0, is_refusal: true }
+fn rejection(reason: &'static str, message: &str) -> Eviction {
+    Eviction { reason, message: format!("Pod was rejected: {message}"), grace_s: 0, is_rejection: true }
 }
 
 #[cfg(test)]
@@ -148,17 +152,20 @@ mod tests {
     #[test]
     fn the_first_resource_that_is_short_is_named() {
         let node = NodeFacts { allocatable_cpu_milli: 1000, allocatable_memory: 100, ..NodeFacts::default() };
-        let asks = |milli_cpu: i64, memory: i64| Resources { milli_cpu, memory, ..Resources::default() };
-        let reason = |asks: Resources, others: Resources, pods: usize| {
-            refusal(&asks, &others, pods, 5, &node).map(|refusal| refusal.reason)
+        let requested = |milli_cpu: i64, memory: i64| Resources { milli_cpu, memory, ..Resources::default() };
+        let reason = |requested: Resources, others: Resources, pods: usize| {
+            resource_rejection(&requested, &others, pods, 5, &node).map(|refusal| refusal.reason)
         };
-        assert_eq!(reason(asks(500, 50), asks(500, 50), 4), None);
-        assert_eq!(reason(asks(501, 51), asks(500, 50), 4), Some("OutOfcpu"));
-        assert_eq!(reason(asks(500, 51), asks(500, 50), 4), Some("OutOfmemory"));
-        assert_eq!(reason(asks(0, 0), asks(0, 0), 5), Some("OutOfpods"));
+        assert_eq!(reason(requested(500, 50), requested(500, 50), 4), None);
+        assert_eq!(reason(requested(501, 51), requested(500, 50), 4), Some("OutOfcpu"));
+        assert_eq!(reason(requested(500, 51), requested(500, 50), 4), Some("OutOfmemory"));
+        assert_eq!(reason(requested(0, 0), requested(0, 0), 5), Some("OutOfpods"));
         // Who asks for nothing has room where too much was promised.
-        assert_eq!(reason(asks(0, 0), asks(2000, 0), 0), None);
-        assert_eq!(refusal(&asks(9999, 0), &asks(0, 0), 0, 5, &NodeFacts::default()), None);
+        assert_eq!(reason(requested(0, 0), requested(2000, 0), 0), None);
+        assert_eq!(
+            resource_rejection(&requested(9999, 0), &requested(0, 0), 0, 5, &NodeFacts::default()),
+            None
+        );
     }
 
     #[test]
@@ -177,7 +184,8 @@ mod tests {
         for (name, host_network, expected) in cases {
             let spec = serde_json::json!({"containers": [], "hostNetwork": host_network,
                 "securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
-            let message = forbidden(&serde_json::from_value(spec).unwrap()).map(|refusal| refusal.message);
+            let message =
+                sysctl_rejection(&serde_json::from_value(spec).unwrap()).map(|refusal| refusal.message);
             let expected = expected.map(|why| format!("Pod was rejected: forbidden sysctl: {why}"));
             assert_eq!(message, expected, "{name}");
         }
@@ -185,11 +193,11 @@ mod tests {
 
     #[test]
     fn root_is_refused_where_it_is_named() {
-        let refused = |of_pod: serde_json::Value, own: serde_json::Value| {
-            let spec = serde_json::json!({"securityContext": of_pod,
+        let refused = |pod_context: serde_json::Value, own: serde_json::Value| {
+            let spec = serde_json::json!({"securityContext": pod_context,
                 "containers": [{"name": "c", "securityContext": own}]});
             let pod: Pod = serde_json::from_value(serde_json::json!({"metadata": {}, "spec": spec})).unwrap();
-            root_refusal(&pod, &pod.spec.as_ref().unwrap().containers[0]).is_some()
+            non_root_violation(&pod, &pod.spec.as_ref().unwrap().containers[0]).is_some()
         };
         let non_root = serde_json::json!({"runAsNonRoot": true, "runAsUser": 0});
         assert!(refused(non_root.clone(), serde_json::json!({})));

@@ -11,7 +11,7 @@ use super::reason;
 /// How delays grow: `initial_s`, doubled at every failure, never above `max_s`. After
 /// twice `max_s` without a failure the growth starts again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rule {
+pub struct BackoffPolicy {
     /// First delay, in seconds.
     pub initial_s: i64,
     /// Longest delay, in seconds.
@@ -19,29 +19,29 @@ pub struct Rule {
 }
 
 /// Restarts of a container: 10 s to 5 min, reset after 10 min.
-pub const CRASH_LOOP: Rule = Rule { initial_s: 10, max_s: 300 };
+pub const CRASH_LOOP: BackoffPolicy = BackoffPolicy { initial_s: 10, max_s: 300 };
 /// Pulls of an image: 10 s to 5 min.
-pub const IMAGE_PULL: Rule = Rule { initial_s: 10, max_s: 300 };
+pub const IMAGE_PULL: BackoffPolicy = BackoffPolicy { initial_s: 10, max_s: 300 };
 /// Configuration that a user repairs by hand (a missing ConfigMap): short, so that the
 /// repair shows soon.
-pub const CONFIG: Rule = Rule { initial_s: 2, max_s: 20 };
+pub const CONFIG: BackoffPolicy = BackoffPolicy { initial_s: 2, max_s: 20 };
 /// Containers that the runtime refuses: what is wrong with an image rarely heals.
-pub const CREATE: Rule = Rule { initial_s: 5, max_s: 300 };
+pub const CREATE: BackoffPolicy = BackoffPolicy { initial_s: 5, max_s: 300 };
 /// Programs that are being compiled: nothing has failed, and the runtime is asked again.
-pub const COMPILE: Rule = Rule { initial_s: 1, max_s: 1 };
+pub const COMPILE: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 1 };
 /// Volumes.
-pub const MOUNT: Rule = Rule { initial_s: 1, max_s: 120 };
+pub const MOUNT: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 120 };
 /// Pod sandboxes.
-pub const SANDBOX: Rule = Rule { initial_s: 1, max_s: 60 };
+pub const SANDBOX: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 60 };
 /// Writes to the API server.
-pub const API: Rule = Rule { initial_s: 1, max_s: 30 };
+pub const API: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 30 };
 
 /// How long `ErrImagePull` is shown before it becomes `ImagePullBackOff`, in seconds.
 pub const PULL_ERROR_SHOWN_S: i64 = 2;
 
 /// The rule that failures of this reason follow.
-pub fn rule_of(why: &str) -> Rule {
-    match why {
+pub fn policy_for(reason: &str) -> BackoffPolicy {
+    match reason {
         reason::ERR_IMAGE_PULL | reason::IMAGE_INSPECT_ERROR => IMAGE_PULL,
         reason::CREATE_CONTAINER_ERROR | reason::RUN_CONTAINER_ERROR => CREATE,
         reason::COMPILING => COMPILE,
@@ -51,7 +51,7 @@ pub fn rule_of(why: &str) -> Rule {
     }
 }
 
-impl Rule {
+impl BackoffPolicy {
     /// The delay that follows a delay of `previous_s` whose failure was at `before`.
     fn next_s(self, previous_s: i64, before: Timestamp, at: Timestamp) -> i64 {
         if seconds_between(before, at) > self.max_s.saturating_mul(2) {
@@ -83,17 +83,17 @@ impl Failure {
     /// A failure at `at`, after `previous` if that was the same kind of failure.
     pub fn after(
         previous: Option<&Self>,
-        rule: Rule,
-        why: &'static str,
+        policy: BackoffPolicy,
+        reason: &'static str,
         message: String,
         at: Timestamp,
     ) -> Self {
         let delay_s = match previous {
-            Some(p) if p.reason == why => rule.next_s(p.delay_s, p.failed_at, at),
-            _ => rule.initial_s,
+            Some(p) if p.reason == reason => policy.next_s(p.delay_s, p.failed_at, at),
+            _ => policy.initial_s,
         };
         let retry_at = add_seconds(at, delay_s);
-        Self { reason: why, message, volume_image: None, failed_at: at, delay_s, retry_at }
+        Self { reason, message, volume_image: None, failed_at: at, delay_s, retry_at }
     }
 
     /// The image that `container` could not be started for.
@@ -102,7 +102,7 @@ impl Failure {
     }
 
     /// Whether the next attempt is still ahead.
-    pub fn waits(&self, now: Timestamp) -> bool {
+    pub fn is_backing_off(&self, now: Timestamp) -> bool {
         now < self.retry_at
     }
 }
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!((first.delay_s, first.retry_at), (10, at(10)));
         let second = Failure::after(Some(&first), IMAGE_PULL, reason::ERR_IMAGE_PULL, "x".into(), at(10));
         assert_eq!(second.delay_s, 20);
-        assert!(second.waits(at(29)) && !second.waits(at(30)));
+        assert!(second.is_backing_off(at(29)) && !second.is_backing_off(at(30)));
         let other = Failure::after(Some(&second), CREATE, reason::CREATE_CONTAINER_ERROR, "x".into(), at(30));
         assert_eq!(other.delay_s, CREATE.initial_s);
     }

@@ -16,14 +16,14 @@ pub(super) const OWNED: [&str; 4] = ["PodReadyToStartContainers", "Initialized",
 const SCHEDULED: &str = "PodScheduled";
 
 /// Those that go away again.
-pub(super) const PASSING: [&str; 3] = [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING];
+pub(super) const TRANSIENT: [&str; 3] = [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING];
 
 /// Says that a pod ends because its node, or somebody who may, wanted it.
 pub(super) const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
 /// The condition of a pod that its node ends.
 pub(super) fn disruption(cx: &Cx<'_>, eviction: &Eviction) -> PodCondition {
-    dated_now(cx, DISRUPTION_TARGET, Some("TerminationByKubelet"), Some(eviction.message.clone()))
+    true_condition(cx, DISRUPTION_TARGET, Some("TerminationByKubelet"), Some(eviction.message.clone()))
 }
 
 /// The node cannot grant a change of resources, now or ever.
@@ -35,29 +35,29 @@ pub(super) const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 pub(super) const RESTARTING: &str = "AllContainersRestarting";
 
 /// A condition that holds from now on, unless it did before.
-pub(super) fn dated_now(
+pub(super) fn true_condition(
     cx: &Cx<'_>,
     kind: &str,
     reason: Option<&'static str>,
     message: Option<String>,
 ) -> PodCondition {
     let view = cx.view;
-    let verdict = Verdict { holds: true, reason, message };
-    dated(kind, verdict, view.status, view.pod.metadata.generation, view.now)
+    let verdict = Verdict { is_true: true, reason, message };
+    build_condition(kind, verdict, view.status, view.pod.metadata.generation, view.now)
 }
 
 /// A verdict before it is dated.
 struct Verdict {
-    holds: bool,
+    is_true: bool,
     reason: Option<&'static str>,
     message: Option<String>,
 }
 
 impl Verdict {
-    const YES: Self = Self { holds: true, reason: None, message: None };
+    const YES: Self = Self { is_true: true, reason: None, message: None };
 
     fn no(reason: &'static str, message: Option<String>) -> Self {
-        Self { holds: false, reason: Some(reason), message }
+        Self { is_true: false, reason: Some(reason), message }
     }
 }
 
@@ -66,41 +66,43 @@ pub(super) fn conditions(cx: &Cx<'_>, phase: &str, statuses: &Statuses) -> Vec<P
     let sandboxed = cx.sandbox.is_some_and(|s| !s.ips.is_empty());
     let containers_ready = containers_ready(cx, phase, statuses);
     let ready = ready(cx, &containers_ready);
-    let sandbox_verdict = Verdict { holds: sandboxed, reason: None, message: None };
+    let sandbox_verdict = Verdict { is_true: sandboxed, reason: None, message: None };
     let verdicts = [sandbox_verdict, initialized(cx, phase, statuses), ready, containers_ready];
     let stored = cx.view.status;
     let generation = cx.view.pod.metadata.generation;
     let mut out: Vec<PodCondition> = OWNED
         .iter()
         .zip(verdicts)
-        .map(|(kind, verdict)| dated(kind, verdict, stored, generation, cx.view.now))
+        .map(|(kind, verdict)| build_condition(kind, verdict, stored, generation, cx.view.now))
         .collect();
     if may_restart_all(cx.spec) {
-        out.push(dated(RESTARTING, restarting(cx, phase), stored, generation, cx.view.now));
+        out.push(build_condition(RESTARTING, restarting(cx, phase), stored, generation, cx.view.now));
     }
     let others = stored.conditions.iter().flatten();
-    let is_own = |kind: &str| OWNED.contains(&kind) || PASSING.contains(&kind) || kind == SCHEDULED;
+    let is_own = |kind: &str| OWNED.contains(&kind) || TRANSIENT.contains(&kind) || kind == SCHEDULED;
     out.extend(others.filter(|c| !is_own(&c.type_)).cloned());
-    out.push(dated(SCHEDULED, Verdict::YES, stored, generation, cx.view.now));
+    out.push(build_condition(SCHEDULED, Verdict::YES, stored, generation, cx.view.now));
     out
 }
 
 /// Keeps the transition time of a condition whose status stays the same.
-fn dated(
+fn build_condition(
     kind: &str,
     verdict: Verdict,
     stored: &PodStatus,
     generation: Option<i64>,
     now: Timestamp,
 ) -> PodCondition {
-    let status = if verdict.holds { "True" } else { "False" };
-    let known = stored.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == status);
+    let status = if verdict.is_true { "True" } else { "False" };
+    let existing = stored.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == status);
     PodCondition {
         type_: kind.to_owned(),
         status: status.to_owned(),
         reason: verdict.reason.map(str::to_owned),
         message: verdict.message,
-        last_transition_time: known.and_then(|c| c.last_transition_time.clone()).or_else(|| Some(time(now))),
+        last_transition_time: existing
+            .and_then(|c| c.last_transition_time.clone())
+            .or_else(|| Some(time(now))),
         observed_generation: generation,
         ..PodCondition::default()
     }
@@ -108,9 +110,9 @@ fn dated(
 
 fn initialized(cx: &Cx<'_>, phase: &str, statuses: &Statuses) -> Verdict {
     if phase == "Succeeded" {
-        return Verdict { holds: true, reason: Some("PodCompleted"), message: None };
+        return Verdict { is_true: true, reason: Some("PodCompleted"), message: None };
     }
-    if cx.has_begun() {
+    if cx.is_initialized() {
         return Verdict::YES;
     }
     let kinds = containers(cx.spec).filter(|(kind, _)| *kind != ContainerKind::Regular);
@@ -136,11 +138,11 @@ fn restarting(cx: &Cx<'_>, phase: &str) -> Verdict {
         "Succeeded" => Verdict::no("PodCompleted", None),
         "Failed" => Verdict::no("PodFailed", None),
         _ if cx.is_restarting_all() => Verdict {
-            holds: true,
+            is_true: true,
             reason: Some("RestartAllContainersStarted"),
             message: Some("container exited with restart policy rule".to_owned()),
         },
-        _ => Verdict { holds: false, reason: None, message: None },
+        _ => Verdict { is_true: false, reason: None, message: None },
     }
 }
 
@@ -170,7 +172,7 @@ fn containers_ready(cx: &Cx<'_>, phase: &str, statuses: &Statuses) -> Verdict {
 }
 
 fn ready(cx: &Cx<'_>, containers_ready: &Verdict) -> Verdict {
-    if let (false, Some(reason)) = (containers_ready.holds, containers_ready.reason) {
+    if let (false, Some(reason)) = (containers_ready.is_true, containers_ready.reason) {
         return Verdict::no(reason, containers_ready.message.clone());
     }
     let conditions = cx.view.status.conditions.as_deref().unwrap_or_default();

@@ -41,13 +41,13 @@ struct DockerConfig {
 /// The logins in `secrets` that are for `image`, those to be tried first first, and the secret of each.
 /// Secrets of other types and unreadable ones hold none.
 pub fn logins<'a>(secrets: impl IntoIterator<Item = &'a Secret>, image: &str) -> Vec<(Login, &'a Secret)> {
-    let image = located(image);
+    let image = qualified_name(image);
     let mut found: Vec<(String, (Login, &Secret))> = Vec::new();
     for secret in secrets {
-        for (server, login) in read(secret) {
+        for (server, login) in parse_secret(secret) {
             let key = key(&server);
             if matches(&key, &image) {
-                found.push((key, (login.complete(), secret)));
+                found.push((key, (login.decode_auth(), secret)));
             }
         }
     }
@@ -56,7 +56,7 @@ pub fn logins<'a>(secrets: impl IntoIterator<Item = &'a Secret>, image: &str) ->
     found.into_iter().map(|(_, login)| login).collect()
 }
 
-fn read(secret: &Secret) -> BTreeMap<String, Login> {
+fn parse_secret(secret: &Secret) -> BTreeMap<String, Login> {
     let data = |key: &str| secret.data.as_ref()?.get(key).map(|bytes| bytes.0.as_slice());
     if let Some(text) = data(".dockerconfigjson") {
         return serde_json::from_slice::<DockerConfig>(text).map(|config| config.auths).unwrap_or_default();
@@ -77,7 +77,7 @@ impl Login {
     }
 
     /// With name and password taken out of `auth`.
-    fn complete(mut self) -> Self {
+    fn decode_auth(mut self) -> Self {
         let decoded = STANDARD.decode(self.auth.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
         if let Some((name, password)) = decoded.as_deref().and_then(|pair| pair.split_once(':'))
             && self.username.is_empty()
@@ -100,7 +100,7 @@ fn key(server: &str) -> String {
 }
 
 /// Host and path of an image; without a host it is Docker's.
-fn located(image: &str) -> String {
+fn qualified_name(image: &str) -> String {
     match image.split_once('/') {
         Some(("docker.io", rest)) => format!("{DOCKER_HUB}/{rest}"),
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => image.to_owned(),
@@ -118,15 +118,18 @@ fn matches(key: &str, image: &str) -> bool {
         };
         (name.split('.').map(str::to_owned).collect(), port)
     };
-    let ((wanted, port), (given, given_port)) = (split(host), split(image_host));
-    port == given_port
-        && wanted.len() == given.len()
-        && wanted.iter().zip(&given).all(|(pattern, part)| fits(pattern.as_bytes(), part.as_bytes()))
+    let ((patterns, port), (labels, image_port)) = (split(host), split(image_host));
+    port == image_port
+        && patterns.len() == labels.len()
+        && patterns
+            .iter()
+            .zip(&labels)
+            .all(|(pattern, part)| glob_matches(pattern.as_bytes(), part.as_bytes()))
         && image_path.starts_with(path)
 }
 
 /// Whether `text` fits a pattern of `*`, `?` and other characters.
-fn fits(pattern: &[u8], text: &[u8]) -> bool {
+fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
     // Where to go on when the star that was met last must take one character more.
     let (mut p, mut t, mut retry) = (0, 0, None);
     while t < text.len() {
@@ -175,7 +178,7 @@ mod tests {
             ("host", "host:5000/x", false),
             ("localhost", "localhost/x", true),
         ] {
-            assert_eq!(matches(&key(server), &located(image)), fits, "{server} {image}");
+            assert_eq!(matches(&key(server), &qualified_name(image)), fits, "{server} {image}");
         }
     }
 

@@ -34,11 +34,11 @@ pub(super) enum Decision<'a> {
     /// Start it, after removing a made but never started one.
     Start { attempt: u32, remove: Option<&'a str> },
     /// It keeps ending: wait.
-    Crash { until: Timestamp, delay_s: i64 },
+    CrashBackoff { until: Timestamp, delay_s: i64 },
     /// The last attempt to start it failed: wait.
     Failed(&'a Failure),
     /// It must not run on as it is.
-    Stop { id: &'a str, grace_s: Option<i64>, why: String },
+    Stop { id: &'a str, grace_s: Option<i64>, message: String },
 }
 
 /// A container, its part in the pod, and its decision.
@@ -87,17 +87,17 @@ impl<'a> Cx<'a> {
 
     /// Whether regular containers have begun in the newest sandbox: the pod is then initialized, and
     /// stays so when all its containers are restarted.
-    pub(super) fn has_begun(&self) -> bool {
-        self.begun().next().is_some()
+    pub(super) fn is_initialized(&self) -> bool {
+        self.regular_records().next().is_some()
     }
 
     /// Whether init is behind us, even if nothing is left of it in the runtime.
     pub(super) fn init_passed(&self) -> bool {
-        self.begun().any(|record| !self.is_outdated(record))
+        self.regular_records().any(|record| !self.is_outdated(record))
     }
 
     /// The regular containers of the newest sandbox.
-    fn begun(&self) -> impl Iterator<Item = &'a ContainerRecord> {
+    fn regular_records(&self) -> impl Iterator<Item = &'a ContainerRecord> {
         let newest = self.view.sandboxes.iter().max_by_key(|s| (s.attempt, s.created_at));
         let regular = |name: &str| self.spec.containers.iter().any(|c| c.name == name);
         let records = self.view.containers.iter();
@@ -116,7 +116,7 @@ impl<'a> Cx<'a> {
         let mut blocked = false;
         self.containers()
             .map(|(kind, container)| {
-                let decision = match self.stray(container) {
+                let decision = match self.stop_if_stray(container) {
                     Some(stop) => stop,
                     None if kind == ContainerKind::Init && init_passed => Decision::Done,
                     None if blocked && kind != ContainerKind::Ephemeral => Decision::Blocked,
@@ -147,7 +147,7 @@ impl<'a> Cx<'a> {
 
     /// Whether a running container has passed its startup probe.
     pub(super) fn is_started(&self, container: &Container, record: &ContainerRecord) -> bool {
-        match self.view.memory.probes.get(&record.id) {
+        match self.view.state.probes.get(&record.id) {
             Some(probes) => probes.started(),
             None => container.startup_probe.is_none(),
         }
@@ -155,7 +155,7 @@ impl<'a> Cx<'a> {
 
     /// Whether a running container may get traffic.
     pub(super) fn is_ready(&self, container: &Container, record: &ContainerRecord) -> bool {
-        match self.view.memory.probes.get(&record.id) {
+        match self.view.state.probes.get(&record.id) {
             Some(probes) => probes.ready(),
             None => container.startup_probe.is_none() && container.readiness_probe.is_none(),
         }
@@ -163,18 +163,18 @@ impl<'a> Cx<'a> {
 
     /// A container that runs where or when it must not: outside the pod's sandbox, in a state that the
     /// runtime cannot tell, or on into a restart of them all.
-    fn stray(&self, container: &Container) -> Option<Decision<'a>> {
+    fn stop_if_stray(&self, container: &Container) -> Option<Decision<'a>> {
         let record = self.latest(&container.name)?;
-        let restart = self.view.memory.restart_all.as_ref().filter(|_| self.is_outdated(record));
+        let restart = self.view.state.restart_all.as_ref().filter(|_| self.is_outdated(record));
         if let (ContainerPhase::Running, Some(restart)) = (record.state, restart) {
-            let why = format!("Container {} ended, which restarts all containers", restart.cause);
-            return Some(Decision::Stop { id: &record.id, grace_s: Some(0), why });
+            let message = format!("Container {} ended, which restarts all containers", restart.cause);
+            return Some(Decision::Stop { id: &record.id, grace_s: Some(0), message });
         }
         let outside = record.state == ContainerPhase::Running && !self.is_current(record);
         (outside || record.state == ContainerPhase::Unknown).then(|| Decision::Stop {
             id: &record.id,
             grace_s: Some(0),
-            why: format!(
+            message: format!(
                 "Container {} is in an unknown state or outside the pod's sandbox, will be restarted",
                 container.name
             ),
@@ -197,7 +197,7 @@ impl<'a> Cx<'a> {
         match status::stored(self.view.status, kind, &container.name) {
             Some(stored) if status::has_run(stored) => {
                 let exit_code = status::stored_exit_code(stored);
-                if self.starts_again(kind, container, exit_code) || kind == ContainerKind::Init {
+                if self.should_restart(kind, container, exit_code) || kind == ContainerKind::Init {
                     let attempt = u32::try_from(stored.restart_count).unwrap_or(0);
                     self.start(container, attempt.saturating_add(1), None)
                 } else {
@@ -209,12 +209,12 @@ impl<'a> Cx<'a> {
     }
 
     fn decide_running(&self, container: &Container, record: &'a ContainerRecord) -> Decision<'a> {
-        let stop = |grace_s, why| Decision::Stop { id: &record.id, grace_s, why };
+        let stop = |grace_s, message| Decision::Stop { id: &record.id, grace_s, message };
         let name = &container.name;
         if !record.hash.is_empty() && record.hash != spec_hash(container) {
             return stop(None, format!("Container {name} definition changed, will be restarted"));
         }
-        let restart = self.view.memory.probes.get(&record.id).and_then(|p| p.restart.as_ref());
+        let restart = self.view.state.probes.get(&record.id).and_then(|p| p.restart.as_ref());
         match restart {
             Some(restart) => {
                 let probe = restart.kind.title().to_lowercase();
@@ -235,28 +235,28 @@ impl<'a> Cx<'a> {
         if kind == ContainerKind::Init && !self.is_current(record) {
             return self.start(container, next, None);
         }
-        if !self.starts_again(kind, container, record.exit_code) {
+        if !self.should_restart(kind, container, record.exit_code) {
             return Decision::Done;
         }
         let finished = record.finished_at.unwrap_or(record.created_at);
-        let crash = self.view.memory.crashes.get(&container.name);
+        let crash = self.view.state.crashes.get(&container.name);
         let due = crash.and_then(|c| c.restart_at(finished).map(|until| (until, c.delay_s)));
         match due {
-            Some((until, delay_s)) if self.view.now < until => Decision::Crash { until, delay_s },
+            Some((until, delay_s)) if self.view.now < until => Decision::CrashBackoff { until, delay_s },
             _ => self.start(container, next, None),
         }
     }
 
     /// A start, unless the last attempt failed too short a time ago.
     fn start(&self, container: &Container, attempt: u32, remove: Option<&'a str>) -> Decision<'a> {
-        match self.view.memory.failures.get(&container.name) {
-            Some(failure) if failure.waits(self.view.now) => Decision::Failed(failure),
+        match self.view.state.failures.get(&container.name) {
+            Some(failure) if failure.is_backing_off(self.view.now) => Decision::Failed(failure),
             _ => Decision::Start { attempt, remove },
         }
     }
 
     /// Whether, and why, the pod is to be ended, whatever its containers do.
-    pub(super) fn ending(&self) -> Option<TerminationCause> {
+    pub(super) fn termination_cause(&self) -> Option<TerminationCause> {
         let view = self.view;
         if view.gone {
             return Some(TerminationCause::Gone);
@@ -267,7 +267,7 @@ impl<'a> Cx<'a> {
         if matches!(view.status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             return Some(TerminationCause::Finished);
         }
-        if view.memory.eviction.is_some() {
+        if view.state.eviction.is_some() {
             return Some(TerminationCause::Evicted);
         }
         self.deadline().is_some_and(|at| at <= view.now).then_some(TerminationCause::Deadline)

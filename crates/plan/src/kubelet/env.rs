@@ -101,9 +101,9 @@ pub fn environment(input: EnvInput<'_>) -> Result<Vec<(String, String)>, EnvErro
     let services = service_env::variables(input.services.iter().copied());
     let mut out = own_variables(input, &services)?;
     for (name, value) in services {
-        out.set_new(name, value);
+        out.set_if_absent(name, value);
     }
-    out.set_new("HOSTNAME".to_owned(), input.hostname.to_owned());
+    out.set_if_absent("HOSTNAME".to_owned(), input.hostname.to_owned());
     Ok(out.list)
 }
 
@@ -113,11 +113,11 @@ pub fn environment(input: EnvInput<'_>) -> Result<Vec<(String, String)>, EnvErro
 /// When they become too large.
 pub fn expand_all(texts: &[String], environment: &[(String, String)]) -> Result<Vec<String>, EnvError> {
     let known = LazyCell::new(|| by_name(environment));
-    let mut room = BYTES_MAX;
+    let mut remaining = BYTES_MAX;
     let mut out = Vec::with_capacity(texts.len());
     for text in texts {
-        let text = expand(text, |name| known.get(name).copied(), room).ok_or(EnvError::TooLarge)?;
-        room -= text.len();
+        let text = expand(text, |name| known.get(name).copied(), remaining).ok_or(EnvError::TooLarge)?;
+        remaining -= text.len();
         out.push(text);
     }
     Ok(out)
@@ -181,7 +181,7 @@ pub fn visible_services<'a>(
 struct Variables {
     list: Vec<(String, String)>,
     /// Where in the list each name is.
-    places: HashMap<String, usize>,
+    indexes: HashMap<String, usize>,
     /// Bytes of all that was set, also of what was replaced since.
     bytes: usize,
 }
@@ -192,22 +192,22 @@ impl Variables {
         if self.bytes > BYTES_MAX {
             return Err(EnvError::TooLarge);
         }
-        match self.places.get(&name) {
+        match self.indexes.get(&name) {
             Some(at) => self.list[*at].1 = value,
-            None => self.set_new(name, value),
+            None => self.set_if_absent(name, value),
         }
         Ok(())
     }
 
-    fn set_new(&mut self, name: String, value: String) {
-        if let Entry::Vacant(place) = self.places.entry(name.clone()) {
-            place.insert(self.list.len());
+    fn set_if_absent(&mut self, name: String, value: String) {
+        if let Entry::Vacant(entry) = self.indexes.entry(name.clone()) {
+            entry.insert(self.list.len());
             self.list.push((name, value));
         }
     }
 
     fn get(&self, name: &str) -> Option<&str> {
-        self.places.get(name).map(|at| self.list[*at].1.as_str())
+        self.indexes.get(name).map(|at| self.list[*at].1.as_str())
     }
 }
 
@@ -241,14 +241,14 @@ fn add_from(out: &mut Variables, from: &EnvFromSource, sources: &Sources) -> Res
 fn value_of<'s>(
     var: &EnvVar,
     known: &Variables,
-    of_service: impl Fn(&str) -> Option<&'s str>,
+    service_var: impl Fn(&str) -> Option<&'s str>,
     input: EnvInput<'_>,
 ) -> Result<Option<String>, EnvError> {
     match &var.value_from {
         Some(from) if var.value.as_deref().unwrap_or_default().is_empty() => value_from(var, from, input),
         _ => {
             let value = var.value.as_deref().unwrap_or_default();
-            let find = |name: &str| known.get(name).or_else(|| of_service(name));
+            let find = |name: &str| known.get(name).or_else(|| service_var(name));
             expand(value, find, BYTES_MAX).map(Some).ok_or(EnvError::TooLarge)
         }
     }
@@ -287,8 +287,8 @@ fn value_from(var: &EnvVar, from: &EnvVarSource, input: EnvInput<'_>) -> Result<
         };
     }
     if let Some(selector) = &from.file_key_ref {
-        let place = (selector.volume_name.clone(), selector.path.clone());
-        let file = input.sources.env_files.get(&place).ok_or(EnvError::File)?;
+        let entry = (selector.volume_name.clone(), selector.path.clone());
+        let file = input.sources.env_files.get(&entry).ok_or(EnvError::File)?;
         let value = file.value(&selector.key).map_err(|_| EnvError::File)?;
         let (key, path) = (selector.key.clone(), selector.path.clone());
         return match value.filter(|value| !value.is_empty()) {

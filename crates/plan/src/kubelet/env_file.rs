@@ -53,8 +53,8 @@ fn read(text: &str, values: &mut HashMap<String, String>) -> Result<(), Malforme
             return Err(Malformed);
         }
         // The value may go on over further lines.
-        let (_, given) = rest.split_once('=').ok_or(Malformed)?;
-        let (value, next) = match given.strip_prefix('\'') {
+        let (_, raw) = rest.split_once('=').ok_or(Malformed)?;
+        let (value, next) = match raw.strip_prefix('\'') {
             Some(quoted) => {
                 let (value, after) = quoted.split_once('\'').ok_or(Malformed)?;
                 let (comment, next) = after.split_once('\n').unwrap_or((after, ""));
@@ -65,7 +65,7 @@ fn read(text: &str, values: &mut HashMap<String, String>) -> Result<(), Malforme
                 (value, next)
             }
             // A shell gives such a variable nothing.
-            None if given.starts_with(BLANK) => ("", next),
+            None if raw.starts_with(BLANK) => ("", next),
             None => return Err(Malformed),
         };
         values.entry(name.to_owned()).or_insert_with(|| value.to_owned());

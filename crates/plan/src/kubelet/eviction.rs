@@ -78,7 +78,7 @@ pub enum Amount {
 impl Amount {
     /// The amount, of a node that has `capacity`.
     #[must_use]
-    pub fn of(self, capacity: u64) -> u64 {
+    pub fn resolve(self, capacity: u64) -> u64 {
         match self {
             Self::Units(units) => units,
             Self::PerMille(share) => {
@@ -130,21 +130,22 @@ impl FromStr for Thresholds {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let one = |part: &str| {
-            let wrong = || format!("{part:?} is no threshold such as memory.available<100Mi");
-            let (name, amount) = part.split_once('<').ok_or_else(wrong)?;
-            let (signal, _) = Signal::ALL.into_iter().find(|(_, known)| *known == name).ok_or_else(wrong)?;
+            let invalid = || format!("{part:?} is no threshold such as memory.available<100Mi");
+            let (name, amount) = part.split_once('<').ok_or_else(invalid)?;
+            let (signal, _) =
+                Signal::ALL.into_iter().find(|(_, known)| *known == name).ok_or_else(invalid)?;
             let least = match amount.strip_suffix('%') {
                 Some(percent) => {
-                    let percent: f64 = percent.parse().map_err(|_| wrong())?;
+                    let percent: f64 = percent.parse().map_err(|_| invalid())?;
                     if !(0.0..=100.0).contains(&percent) {
-                        return Err(wrong());
+                        return Err(invalid());
                     }
                     // Within 0 and 1000.
                     Amount::PerMille((percent * 10.0) as u64)
                 }
                 None => {
-                    let quantity: Quantity = amount.parse().map_err(|_| wrong())?;
-                    Amount::Units(u64::try_from(quantity.units()).map_err(|_| wrong())?)
+                    let quantity: Quantity = amount.parse().map_err(|_| invalid())?;
+                    Amount::Units(u64::try_from(quantity.units()).map_err(|_| invalid())?)
                 }
             };
             Ok(Threshold { signal, least, grace_s: 0 })
@@ -194,14 +195,14 @@ pub struct Shortage {
 
 /// What is remembered between two looks.
 #[derive(Debug, Clone, Default)]
-pub struct Watch {
+pub struct ThresholdTracker {
     /// Since when each threshold is crossed.
     since: BTreeMap<usize, Timestamp>,
     /// When each resource was last short.
     last: BTreeMap<Signal, Timestamp>,
 }
 
-impl Watch {
+impl ThresholdTracker {
     /// Records the available amount of each signal. A signal without a value causes no pressure.
     pub fn observe(
         &mut self,
@@ -212,7 +213,7 @@ impl Watch {
         let mut shortages = Vec::new();
         for (at, threshold) in policy.thresholds.iter().enumerate() {
             let level = levels.get(&threshold.signal);
-            let short = level.filter(|level| level.available < threshold.least.of(level.capacity));
+            let short = level.filter(|level| level.available < threshold.least.resolve(level.capacity));
             let Some(level) = short else {
                 self.since.remove(&at);
                 continue;
@@ -253,7 +254,7 @@ pub struct Candidate {
 /// The pod to end: among those that take more than they asked for, else among all, the least important,
 /// and of these the one that exceeds its request most.
 #[must_use]
-pub fn choose(candidates: &[Candidate]) -> Option<&Candidate> {
+pub fn select_victim(candidates: &[Candidate]) -> Option<&Candidate> {
     let all = candidates.iter().filter(|one| one.priority < CRITICAL_PRIORITY);
     all.min_by_key(|one| {
         let excess = i128::from(one.usage) - i128::from(one.request);
@@ -296,10 +297,10 @@ mod tests {
     fn thresholds_are_read() {
         let all = "memory.available<100Mi,nodefs.available<7.5%".parse::<Thresholds>().unwrap().0;
         assert_eq!(all[0].least, Amount::Units(100 << 20));
-        assert_eq!(all[1].least.of(1000), 75);
+        assert_eq!(all[1].least.resolve(1000), 75);
         assert_eq!(all.iter().map(|one| one.least.to_string()).collect::<Vec<_>>(), ["100Mi", "7.5%"]);
-        for wrong in ["memory<1", "memory.available>1", "memory.available<lots", "nodefs.available<101%"] {
-            assert!(wrong.parse::<Thresholds>().is_err(), "{wrong}");
+        for invalid in ["memory<1", "memory.available>1", "memory.available<lots", "nodefs.available<101%"] {
+            assert!(invalid.parse::<Thresholds>().is_err(), "{invalid}");
         }
         assert_eq!(Policy::default().thresholds.len(), 3);
     }
@@ -307,7 +308,7 @@ mod tests {
     #[test]
     fn conditions_outlast_their_cause_and_grace_comes_first() {
         let policy = policy("memory.available<10,nodefs.available<10%", 20);
-        let mut watch = Watch::default();
+        let mut watch = ThresholdTracker::default();
         let mut look = |memory: u64, disk: u64, second: i64| {
             let level = |available| Level { capacity: 100, available };
             let levels = BTreeMap::from([(Signal::Memory, level(memory)), (Signal::Disk, level(disk))]);
@@ -333,10 +334,10 @@ mod tests {
             pod("less greedy", 0, 10, 100),
             pod("critical", CRITICAL_PRIORITY, 0, 9000),
         ];
-        assert_eq!(choose(&all).unwrap().uid, "greedy");
-        assert_eq!(choose(&all[..2]).unwrap().uid, "important");
-        assert_eq!(choose(&all[..1]).unwrap().uid, "modest");
-        assert_eq!(choose(&all[4..]), None);
+        assert_eq!(select_victim(&all).unwrap().uid, "greedy");
+        assert_eq!(select_victim(&all[..2]).unwrap().uid, "important");
+        assert_eq!(select_victim(&all[..1]).unwrap().uid, "modest");
+        assert_eq!(select_victim(&all[4..]), None);
         let threshold = Threshold { signal: Signal::Memory, least: Amount::Units(100 << 20), grace_s: 0 };
         let told = message(&Shortage { threshold, available: 7 }, &all[2]);
         assert_eq!(

@@ -82,7 +82,7 @@ pub fn resource(
     };
     let unknown = || FieldError::Resource(selector.resource.clone());
     let (list, name) = selector.resource.split_once('.').ok_or_else(unknown)?;
-    let (scale, whole): (fn(&Wire) -> Option<i128>, i128) = match name {
+    let (scale, allocatable): (fn(&Wire) -> Option<i128>, i128) = match name {
         "cpu" => (milli, node.allocatable_cpu_milli),
         "memory" => (to_milli, node.allocatable_memory.saturating_mul(1000)),
         "ephemeral-storage" => (to_milli, node.allocatable_ephemeral.saturating_mul(1000)),
@@ -92,7 +92,7 @@ pub fn resource(
     let limit = resources.and_then(|r| r.limits.as_ref()?.get(name)).and_then(scale);
     let request = resources.and_then(|r| r.requests.as_ref()?.get(name)).and_then(scale);
     let amount = match list {
-        "limits" => limit.unwrap_or(whole),
+        "limits" => limit.unwrap_or(allocatable),
         "requests" => request.or(limit).unwrap_or(0),
         _ => return Err(unknown()),
     };

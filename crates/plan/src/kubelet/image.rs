@@ -31,15 +31,15 @@ impl PullPolicy {
     /// The policy of `container`: what it says, else Always for a name tagged `latest` or not
     /// at all, IfNotPresent for others.
     pub fn of(container: &Container) -> Self {
-        Self::named(container.image_pull_policy.as_deref(), container.image.as_deref().unwrap_or_default())
+        Self::resolve(container.image_pull_policy.as_deref(), container.image.as_deref().unwrap_or_default())
     }
 
     /// As [`Self::of`], for an image that a volume is.
-    pub fn of_volume(volume: &ImageVolumeSource) -> Self {
-        Self::named(volume.pull_policy.as_deref(), volume.reference.as_deref().unwrap_or_default())
+    pub fn for_volume(volume: &ImageVolumeSource) -> Self {
+        Self::resolve(volume.pull_policy.as_deref(), volume.reference.as_deref().unwrap_or_default())
     }
 
-    fn named(policy: Option<&str>, image: &str) -> Self {
+    fn resolve(policy: Option<&str>, image: &str) -> Self {
         match policy {
             Some("Always") => Self::Always,
             Some("Never") => Self::Never,
@@ -114,10 +114,10 @@ fn is_host(host: &str) -> bool {
 
 /// Lower-case words joined by one of `.`, `_`, `__` or dashes.
 fn is_component(part: &str) -> bool {
-    let is_joint = |text: &str| matches!(text, "." | "_" | "__") || text.bytes().all(|b| b == b'-');
+    let is_separator = |text: &str| matches!(text, "." | "_" | "__") || text.bytes().all(|b| b == b'-');
     // What is between the letters of a word, and before the first and after the last, is empty.
     let mut between = part.split(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit());
-    between.next() == Some("") && between.next_back() == Some("") && between.all(is_joint)
+    between.next() == Some("") && between.next_back() == Some("") && between.all(is_separator)
 }
 
 fn is_tag(tag: &str) -> bool {

@@ -56,7 +56,7 @@ struct ImageRecord {
 
 /// What a kubelet has seen of the node's images.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Ledger(BTreeMap<String, ImageRecord>);
+pub struct ImageRecords(BTreeMap<String, ImageRecord>);
 
 /// What is to be removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -64,16 +64,16 @@ pub struct Removal {
     /// Ids, in this order.
     pub images: Vec<String>,
     /// Where even that is not enough: the bytes that were wanted, and those that can be had.
-    pub short: Option<(u64, u64)>,
+    pub shortfall: Option<(u64, u64)>,
 }
 
-impl Ledger {
+impl ImageRecords {
     /// Notes which images there are, and which of them containers have.
     pub fn observe(&mut self, images: Vec<ListedImage>, in_use: &BTreeSet<String>, now: Timestamp) {
         let mut before = std::mem::take(&mut self.0);
         for image in images {
-            let known = before.remove(&image.id);
-            let (first_seen, last_used) = known.map_or((now, None), |k| (k.first_seen, k.last_used));
+            let record = before.remove(&image.id);
+            let (first_seen, last_used) = record.map_or((now, None), |k| (k.first_seen, k.last_used));
             let last_used = if in_use.contains(&image.id) { Some(now) } else { last_used };
             self.0.insert(image.id.clone(), ImageRecord { image, first_seen, last_used });
         }
@@ -82,31 +82,31 @@ impl Ledger {
     /// What to remove now, after [`Ledger::observe`] with the same `now`.
     pub fn removal(&self, policy: Policy, disk: Disk, now: Timestamp) -> Removal {
         let mut idle: Vec<&ImageRecord> =
-            self.0.values().filter(|known| !known.image.pinned && known.last_used != Some(now)).collect();
-        idle.sort_by_key(|known| (known.last_used, known.first_seen));
-        let (aged, rest): (Vec<&ImageRecord>, Vec<&ImageRecord>) = idle.into_iter().partition(|known| {
-            let unused_s = seconds_between(known.last_used.unwrap_or(known.first_seen), now);
+            self.0.values().filter(|record| !record.image.pinned && record.last_used != Some(now)).collect();
+        idle.sort_by_key(|record| (record.last_used, record.first_seen));
+        let (aged, rest): (Vec<&ImageRecord>, Vec<&ImageRecord>) = idle.into_iter().partition(|record| {
+            let unused_s = seconds_between(record.last_used.unwrap_or(record.first_seen), now);
             policy.max_age_s > 0 && unused_s > policy.max_age_s
         });
-        let mut images: Vec<String> = aged.iter().map(|known| known.image.id.clone()).collect();
-        let mut freed: u64 = aged.iter().map(|known| known.image.size).sum();
-        let wanted = policy.wanted(disk);
-        for known in rest {
-            if freed >= wanted {
+        let mut images: Vec<String> = aged.iter().map(|record| record.image.id.clone()).collect();
+        let mut freed: u64 = aged.iter().map(|record| record.image.size).sum();
+        let to_free = policy.bytes_to_free(disk);
+        for record in rest {
+            if freed >= to_free {
                 break;
             }
-            if seconds_between(known.first_seen, now) >= policy.min_age_s {
-                images.push(known.image.id.clone());
-                freed += known.image.size;
+            if seconds_between(record.first_seen, now) >= policy.min_age_s {
+                images.push(record.image.id.clone());
+                freed += record.image.size;
             }
         }
-        Removal { images, short: (freed < wanted).then_some((wanted, freed)) }
+        Removal { images, shortfall: (freed < to_free).then_some((to_free, freed)) }
     }
 }
 
 impl Policy {
     /// How many bytes must become free; 0 below the high threshold.
-    fn wanted(self, disk: Disk) -> u64 {
+    fn bytes_to_free(self, disk: Disk) -> u64 {
         let percent = |bytes: u64| u128::from(bytes) * 100 / u128::from(disk.capacity.max(1));
         let used = 100_u128.saturating_sub(percent(disk.available));
         if disk.capacity == 0 || self.high_percent >= 100 || used < u128::from(self.high_percent) {
@@ -134,8 +134,8 @@ mod tests {
     }
 
     /// `old` was used first, then `new`; `now` is in use, `fresh` has just come.
-    fn ledger() -> Ledger {
-        let mut ledger = Ledger::default();
+    fn ledger() -> ImageRecords {
+        let mut ledger = ImageRecords::default();
         let images = || ["old", "new", "now", "pinned"].map(|id| listed(id, 40)).to_vec();
         let using = |id: &str| BTreeSet::from([id.to_owned()]);
         ledger.observe(images(), &using("old"), at(0));
@@ -157,7 +157,7 @@ mod tests {
         ] {
             let removal = ledger().removal(policy, disk(available), at(1000));
             assert_eq!(
-                (removal.images, removal.short),
+                (removal.images, removal.shortfall),
                 (images.iter().map(|i| (*i).into()).collect(), short)
             );
         }

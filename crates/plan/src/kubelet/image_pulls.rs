@@ -12,7 +12,7 @@ use super::credentials::Login;
 use super::image::repository;
 
 /// Proofs that are kept for a name of an image; beyond, the oldest goes, and its holders pull again.
-const PROOFS_MAX: usize = 100;
+const CREDENTIALS_MAX: usize = 100;
 
 /// A login and the secret that holds it, as they are kept: nobody can log in with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,14 +58,14 @@ impl HashedCredential {
 
     /// That a pod names a secret of which nobody can be asked: without an API server pods go on with what
     /// they had.
-    pub fn unseen(namespace: &str, name: &str) -> Self {
+    pub fn name_only(namespace: &str, name: &str) -> Self {
         Self { namespace: namespace.to_owned(), name: name.to_owned(), ..Self::default() }
     }
 
     /// Whether it proves at least what `shown` does.
-    fn covers(&self, shown: &Self) -> bool {
-        let has_login = !shown.login.is_empty() && shown.login == self.login;
-        has_login || (self.has_name_of(shown) && (shown.uid.is_empty() || shown.uid == self.uid))
+    fn covers(&self, presented: &Self) -> bool {
+        let has_login = !presented.login.is_empty() && presented.login == self.login;
+        has_login || (self.has_name_of(presented) && (presented.uid.is_empty() || presented.uid == self.uid))
     }
 
     fn has_name_of(&self, other: &Self) -> bool {
@@ -75,12 +75,12 @@ impl HashedCredential {
 
 impl Pulls {
     /// Whether a pod that shows these may use an image that is there, without the registry's word.
-    pub fn admits(&self, id: &str, image: &str, shown: &[HashedCredential]) -> bool {
+    pub fn is_accessible(&self, id: &str, image: &str, presented: &[HashedCredential]) -> bool {
         let Some(names) = self.images.get(id) else { return !self.underway.contains(image) };
         match names.get(repository(image)) {
             Some(Access::Anybody) => true,
             Some(Access::Holders(known)) => {
-                known.iter().any(|known| shown.iter().any(|shown| known.covers(shown)))
+                known.iter().any(|known| presented.iter().any(|presented| known.covers(presented)))
             }
             // What anybody gets elsewhere is no secret here; other registries have a say of their own.
             None => names.values().all(|access| *access == Access::Anybody),
@@ -103,16 +103,16 @@ impl Pulls {
         let names = self.images.entry(id.to_owned()).or_default();
         let access = names.entry(repository(image).to_owned()).or_insert_with(|| Access::Holders(Vec::new()));
         let Some(proof) = proof else {
-            let is_news = *access != Access::Anybody;
+            let is_changed = *access != Access::Anybody;
             *access = Access::Anybody;
-            return was_underway || is_news;
+            return was_underway || is_changed;
         };
         let Access::Holders(known) = access else { return was_underway };
         if known.contains(&proof) {
             return was_underway;
         }
         known.retain(|one| !one.has_name_of(&proof));
-        if known.len() >= PROOFS_MAX {
+        if known.len() >= CREDENTIALS_MAX {
             known.remove(0);
         }
         known.push(proof);
@@ -139,30 +139,37 @@ mod tests {
     const IMAGE: &str = "a.io/team/app:v1";
 
     fn proof(name: &str, uid: &str, login: &str) -> HashedCredential {
-        HashedCredential { login: login.into(), uid: uid.into(), ..HashedCredential::unseen("default", name) }
+        HashedCredential {
+            login: login.into(),
+            uid: uid.into(),
+            ..HashedCredential::name_only("default", name)
+        }
     }
 
     #[test]
     fn holders_of_the_login_or_the_secret_may_and_others_pull_again() {
         let mut pulls = Pulls::default();
-        assert!(pulls.admits("id", IMAGE, &[]), "nobody needed a login");
+        assert!(pulls.is_accessible("id", IMAGE, &[]), "nobody needed a login");
         assert!(pulls.begin(IMAGE) && pulls.succeed(IMAGE, "id", Some(proof("s", "1", "x"))));
-        for (shown, may) in [
+        for (presented, may) in [
             (None, false),
             (Some(proof("s", "1", "y")), true),
             (Some(proof("other", "2", "x")), true),
             (Some(proof("other", "2", "y")), false),
             (Some(proof("s", "2", "y")), false),
-            (Some(HashedCredential::unseen("default", "s")), true),
-            (Some(HashedCredential::unseen("other", "s")), false),
+            (Some(HashedCredential::name_only("default", "s")), true),
+            (Some(HashedCredential::name_only("other", "s")), false),
         ] {
-            assert_eq!(pulls.admits("id", IMAGE, shown.as_slice()), may, "{shown:?}");
+            assert_eq!(pulls.is_accessible("id", IMAGE, presented.as_slice()), may, "{presented:?}");
         }
         let same = [proof("s", "1", "x")];
-        assert!(pulls.admits("id", "a.io/team/app@sha256:0", &same), "another name of the same repository");
-        assert!(!pulls.admits("id", "b.io/app:v1", &same), "another registry has a say of its own");
+        assert!(
+            pulls.is_accessible("id", "a.io/team/app@sha256:0", &same),
+            "another name of the same repository"
+        );
+        assert!(!pulls.is_accessible("id", "b.io/app:v1", &same), "another registry has a say of its own");
         assert!(pulls.succeed(IMAGE, "id", None), "the registry gives it to everybody");
-        assert!(pulls.admits("id", IMAGE, &[]));
+        assert!(pulls.is_accessible("id", IMAGE, &[]));
         assert!(!pulls.succeed(IMAGE, "id", None) && !pulls.succeed(IMAGE, "id", Some(proof("s", "1", "x"))));
     }
 
@@ -171,7 +178,7 @@ mod tests {
         let mut pulls = Pulls::default();
         assert!(pulls.succeed(IMAGE, "id", None));
         assert!(!pulls.succeed(IMAGE, "id", Some(proof("s", "1", "x"))));
-        assert!(pulls.admits("id", IMAGE, &[]) && pulls.admits("id", "b.io/app:v1", &[]));
+        assert!(pulls.is_accessible("id", IMAGE, &[]) && pulls.is_accessible("id", "b.io/app:v1", &[]));
     }
 
     #[test]
@@ -179,8 +186,8 @@ mod tests {
         let mut pulls = Pulls::default();
         assert!(pulls.begin(IMAGE) && !pulls.begin(IMAGE));
         let kept: Pulls = serde_json::from_str(&serde_json::to_string(&pulls).unwrap()).unwrap();
-        assert!(!kept.admits("id", IMAGE, &[proof("s", "1", "x")]));
-        assert!(pulls.fail(IMAGE) && pulls.admits("id", IMAGE, &[]));
+        assert!(!kept.is_accessible("id", IMAGE, &[proof("s", "1", "x")]));
+        assert!(pulls.fail(IMAGE) && pulls.is_accessible("id", IMAGE, &[]));
     }
 
     #[test]

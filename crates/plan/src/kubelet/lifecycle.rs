@@ -18,7 +18,7 @@ use super::decide::{ContainerDecision, Cx, Decision, TerminationCause};
 use super::probe::{ProbeKind, Timing};
 use super::reason;
 use super::resize::{self, Resize};
-use super::sources::is_changing;
+use super::sources::has_dynamic_volumes;
 use super::status::{self, Statuses};
 use super::view::{
     ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, PodView, Volumes, containers, full_name,
@@ -31,7 +31,7 @@ pub const GRACE_DEFAULT_S: i64 = 30;
 const KEPT_PER_NAME: usize = 2;
 /// How long a status waits for a first probe result before it is written without one, in
 /// milliseconds: a pod that becomes Ready at once costs one write.
-const HOLD_MS: i64 = 150;
+const STATUS_HOLD_MS: i64 = 150;
 /// After how long a change of resources that the node could not grant is looked at again, in seconds.
 const RESIZE_RETRY_S: i64 = 30;
 
@@ -41,13 +41,13 @@ pub fn plan(view: &PodView<'_>) -> Plan {
         return Plan { finished: view.gone, ..Plan::default() };
     };
     let cx = Cx::new(view, spec);
-    if let Some(ending) = cx.ending() {
-        return cx.plan_end(ending);
+    if let Some(cause) = cx.termination_cause() {
+        return cx.plan_termination(cause);
     }
     let decisions = cx.decisions();
     let statuses = status::container_statuses(&cx, &decisions);
     match status::phase(&cx, &statuses) {
-        "Succeeded" | "Failed" => cx.plan_end(TerminationCause::Finished),
+        "Succeeded" | "Failed" => cx.plan_termination(TerminationCause::Finished),
         phase => cx.plan_run(&decisions, phase, statuses),
     }
 }
@@ -72,8 +72,8 @@ impl<'a> Cx<'a> {
                 Decision::Start { attempt, remove } if prepared => {
                     start_actions(container, *attempt, *remove, &mut plan.actions);
                 }
-                Decision::Crash { until, .. } => {
-                    sooner(&mut plan.requeue_at, *until);
+                Decision::CrashBackoff { until, .. } => {
+                    keep_earliest(&mut plan.requeue_at, *until);
                     self.announce_crash(container, *until, &mut plan);
                 }
                 Decision::Failed(failure) => self.wait_for_failure(container, failure, &mut plan),
@@ -88,19 +88,21 @@ impl<'a> Cx<'a> {
     fn resize(&self, resize: &Resize<'_>, stops: &mut Vec<Stop>, plan: &mut Plan) {
         match resize {
             Resize::Settled => {}
-            Resize::Pending(..) => sooner(&mut plan.requeue_at, add_seconds(self.view.now, RESIZE_RETRY_S)),
+            Resize::Pending(..) => {
+                keep_earliest(&mut plan.requeue_at, add_seconds(self.view.now, RESIZE_RETRY_S))
+            }
             Resize::Apply(steps) => {
                 if let Some(failure) =
-                    self.view.memory.resize_failure.as_ref().filter(|f| f.waits(self.view.now))
+                    self.view.state.resize_failure.as_ref().filter(|f| f.is_backing_off(self.view.now))
                 {
-                    return sooner(&mut plan.requeue_at, failure.retry_at);
+                    return keep_earliest(&mut plan.requeue_at, failure.retry_at);
                 }
                 for (record, container, restarts) in steps {
                     let (id, name) = (record.id.clone(), container.name.clone());
                     if *restarts {
-                        let why = format!("Container {name} resize requires restart");
+                        let message = format!("Container {name} resize requires restart");
                         let (grace_s, after) = (self.grace_s(), Vec::new());
-                        stops.push(Stop { id, container: name, grace_s, after, why });
+                        stops.push(Stop { id, container: name, grace_s, after, message });
                     } else {
                         plan.actions.push(Action::ResizeContainer { id, container: name });
                     }
@@ -110,39 +112,39 @@ impl<'a> Cx<'a> {
     }
 
     fn stop_of(&self, (_, container, decision): &ContainerDecision<'a>) -> Option<Stop> {
-        let Decision::Stop { id, grace_s, why } = decision else { return None };
+        let Decision::Stop { id, grace_s, message } = decision else { return None };
         Some(Stop {
             id: (*id).to_owned(),
             container: container.name.clone(),
             grace_s: grace_s.unwrap_or_else(|| self.grace_s()),
             after: Vec::new(),
-            why: why.clone(),
+            message: message.clone(),
         })
     }
 
     /// Asks for volumes and a sandbox; whether containers may be started after that.
     fn prepare(&self, decisions: &[ContainerDecision<'a>], plan: &mut Plan) -> bool {
-        let wanted = decisions.iter().any(|(_, _, d)| !matches!(d, Decision::Done));
+        let needs_sandbox = decisions.iter().any(|(_, _, d)| !matches!(d, Decision::Done));
         let mut ready = true;
-        match &self.view.memory.volumes {
+        match &self.view.state.volumes {
             Volumes::Mounted => {
                 let restarts = |(_, _, decision): &ContainerDecision<'a>| matches!(decision, Decision::Start { attempt, .. } if *attempt > 0);
-                if is_changing(self.spec) && decisions.iter().any(restarts) {
+                if has_dynamic_volumes(self.spec) && decisions.iter().any(restarts) {
                     plan.actions.push(Action::MountVolumes);
                 }
             }
-            Volumes::Failed(failure) if failure.waits(self.view.now) => {
-                sooner(&mut plan.requeue_at, failure.retry_at);
+            Volumes::Failed(failure) if failure.is_backing_off(self.view.now) => {
+                keep_earliest(&mut plan.requeue_at, failure.retry_at);
                 ready = false;
             }
             Volumes::Unmounted | Volumes::Failed(_) => plan.actions.push(Action::MountVolumes),
         }
-        if self.sandbox.is_some() || !wanted {
+        if self.sandbox.is_some() || !needs_sandbox {
             return ready && self.sandbox.is_some();
         }
-        match &self.view.memory.sandbox_failure {
-            Some(failure) if failure.waits(self.view.now) => {
-                sooner(&mut plan.requeue_at, failure.retry_at);
+        match &self.view.state.sandbox_failure {
+            Some(failure) if failure.is_backing_off(self.view.now) => {
+                keep_earliest(&mut plan.requeue_at, failure.retry_at);
                 return false;
             }
             _ => {}
@@ -162,13 +164,13 @@ impl<'a> Cx<'a> {
     }
 
     fn wait_for_failure(&self, container: &Container, failure: &Failure, plan: &mut Plan) {
-        sooner(&mut plan.requeue_at, failure.retry_at);
+        keep_earliest(&mut plan.requeue_at, failure.retry_at);
         if failure.reason != reason::ERR_IMAGE_PULL {
             return;
         }
         let shown_until = add_seconds(failure.failed_at, PULL_ERROR_SHOWN_S);
         if self.view.now < shown_until {
-            sooner(&mut plan.requeue_at, shown_until);
+            keep_earliest(&mut plan.requeue_at, shown_until);
             return;
         }
         let message = format!("Back-off pulling image \"{}\"", failure.image(container));
@@ -177,7 +179,7 @@ impl<'a> Cx<'a> {
 
     /// Says something once.
     fn announce(&self, event: PlannedEvent, plan: &mut Plan) {
-        if self.view.memory.announced.get(&event.container) != Some(&event.until) {
+        if self.view.state.announced.get(&event.container) != Some(&event.until) {
             plan.events.push(event);
         }
     }
@@ -215,21 +217,21 @@ impl<'a> Cx<'a> {
         };
         let waiting = decisions.iter().filter_map(|(_, container, decision)| {
             let record = self.latest(&container.name)?;
-            let probes = self.view.memory.probes.get(&record.id)?;
+            let probes = self.view.state.probes.get(&record.id)?;
             let unanswered = (probes.startup.is_some_and(|s| s.verdict.is_none())
                 && quick(container, ProbeKind::Startup))
                 || (probes.started()
                     && probes.readiness.is_some_and(|s| s.verdict.is_none())
                     && quick(container, ProbeKind::Readiness));
             (unanswered && *decision == Decision::Keep)
-                .then(|| add_millis(record.started_at.unwrap_or(record.created_at), HOLD_MS))
+                .then(|| add_millis(record.started_at.unwrap_or(record.created_at), STATUS_HOLD_MS))
         });
         waiting.max().filter(|at| self.view.now < *at)
     }
 
-    fn plan_end(&self, ending: TerminationCause) -> Plan {
-        let mut plan = Plan { status: self.final_status(ending), ..Plan::default() };
-        if let (TerminationCause::Deadline, Some(until)) = (ending, self.deadline()) {
+    fn plan_termination(&self, cause: TerminationCause) -> Plan {
+        let mut plan = Plan { status: self.final_status(cause), ..Plan::default() };
+        if let (TerminationCause::Deadline, Some(until)) = (cause, self.deadline()) {
             let event = PlannedEvent {
                 container: String::new(),
                 reason: reason::DEADLINE_EXCEEDED,
@@ -239,7 +241,7 @@ impl<'a> Cx<'a> {
             };
             self.announce(event, &mut plan);
         }
-        let stops = self.ending_stops(ending);
+        let stops = self.termination_stops(cause);
         if !stops.is_empty() {
             plan.actions.push(Action::StopContainers(stops));
             return plan;
@@ -247,43 +249,43 @@ impl<'a> Cx<'a> {
         for sandbox in self.view.sandboxes.iter().filter(|s| s.ready) {
             plan.actions.push(Action::StopSandbox { id: sandbox.id.clone() });
         }
-        match ending {
+        match cause {
             TerminationCause::Deadline
             | TerminationCause::Finished
             | TerminationCause::Evicted
             | TerminationCause::Gone => {}
-            TerminationCause::Deleted => match &self.view.memory.delete {
+            TerminationCause::Deleted => match &self.view.state.delete {
                 ApiDelete::Sent => {}
-                ApiDelete::Failed(failure) if failure.waits(self.view.now) => {
-                    sooner(&mut plan.requeue_at, failure.retry_at);
+                ApiDelete::Failed(failure) if failure.is_backing_off(self.view.now) => {
+                    keep_earliest(&mut plan.requeue_at, failure.retry_at);
                     return plan;
                 }
                 _ => plan.actions.push(Action::DeletePod),
             },
         }
-        if self.view.memory.volumes != Volumes::Unmounted {
+        if self.view.state.volumes != Volumes::Unmounted {
             plan.actions.push(Action::UnmountVolumes);
         }
-        let is_over = matches!(ending, TerminationCause::Gone | TerminationCause::Deleted);
-        if is_over || (ending == TerminationCause::Finished && self.view.memory.prune) {
+        let is_over = matches!(cause, TerminationCause::Gone | TerminationCause::Deleted);
+        if is_over || (cause == TerminationCause::Finished && self.view.state.prune) {
             for sandbox in self.view.sandboxes {
                 plan.actions.push(Action::RemoveSandbox { id: sandbox.id.clone() });
             }
         }
-        plan.finished = ending == TerminationCause::Gone && plan.actions.is_empty();
+        plan.finished = cause == TerminationCause::Gone && plan.actions.is_empty();
         plan
     }
 
     /// All running containers. Sidecars wait for the regular containers and for the sidecars that were started
     /// after them, within the pod's one grace period.
-    fn ending_stops(&self, ending: TerminationCause) -> Vec<Stop> {
-        let grace_s = match ending {
+    fn termination_stops(&self, cause: TerminationCause) -> Vec<Stop> {
+        let grace_s = match cause {
             TerminationCause::Gone | TerminationCause::Deleted => {
                 self.view.pod.metadata.deletion_grace_period_seconds.unwrap_or(self.grace_s())
             }
             TerminationCause::Deadline | TerminationCause::Finished => self.grace_s(),
             TerminationCause::Evicted => {
-                self.view.memory.eviction.as_ref().map_or(0, |eviction| eviction.grace_s)
+                self.view.state.eviction.as_ref().map_or(0, |eviction| eviction.grace_s)
             }
         };
         // Where in the order of starts a container stands; none for one that nobody waits for.
@@ -305,20 +307,20 @@ impl<'a> Cx<'a> {
                 container: c.name.clone(),
                 grace_s: grace_s.max(0),
                 after: later_than(&c.name),
-                why: format!("Stopping container {}", c.name),
+                message: format!("Stopping container {}", c.name),
             })
             .collect()
     }
 
-    fn final_status(&self, ending: TerminationCause) -> Option<PodStatus> {
+    fn final_status(&self, cause: TerminationCause) -> Option<PodStatus> {
         let remains = !self.view.sandboxes.is_empty() || !self.view.containers.is_empty();
-        match ending {
+        match cause {
             TerminationCause::Gone => None,
             // What was stored when it ended is the truth; the runtime may know less by now.
-            TerminationCause::Deleted if self.view.memory.delete == ApiDelete::Sent => None,
+            TerminationCause::Deleted if self.view.state.delete == ApiDelete::Sent => None,
             TerminationCause::Finished if !remains && is_terminal(self.view.status) => None,
             TerminationCause::Deleted if !remains && is_terminal(self.view.status) => None,
-            _ => Some(status::ending(self, ending)),
+            _ => Some(status::terminating(self, cause)),
         }
     }
 
@@ -346,6 +348,6 @@ fn start_actions(container: &Container, attempt: u32, remove: Option<&str>, out:
     out.push(Action::StartContainer { container });
 }
 
-fn sooner(slot: &mut Option<Timestamp>, at: Timestamp) {
+fn keep_earliest(slot: &mut Option<Timestamp>, at: Timestamp) {
     *slot = Some(slot.map_or(at, |known| known.min(at)));
 }

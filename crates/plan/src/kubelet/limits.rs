@@ -18,7 +18,7 @@ pub struct Usage {
 
 /// Whether there is anything that a pod could take too much of.
 #[must_use]
-pub fn concerns(pod: &Pod) -> bool {
+pub fn has_limits(pod: &Pod) -> bool {
     limits(pod).next().is_some()
 }
 
@@ -58,6 +58,6 @@ mod tests {
         let told = excess(&pod(json!("1Ki")), &usage);
         assert_eq!(told.as_deref(), Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Ki\". "));
         assert_eq!(excess(&pod(json!("2Ki")), &usage), None);
-        assert!(concerns(&pod(json!("2Ki"))) && !concerns(&pod(json!(null))));
+        assert!(has_limits(&pod(json!("2Ki"))) && !has_limits(&pod(json!(null))));
     }
 }

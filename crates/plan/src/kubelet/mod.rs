@@ -64,6 +64,6 @@ pub mod volume;
 pub use action::{Action, Plan, PlannedEvent, Stop};
 pub use lifecycle::{GRACE_DEFAULT_S, plan};
 pub use view::{
-    ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, Eviction, Memory, NodeFacts, PodView,
+    ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, Eviction, NodeFacts, PodSyncState, PodView,
     RestartAll, Sandbox, Volumes, containers, ephemeral, field_path, full_name, spec_hash,
 };

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
-use super::conditions::PASSING;
+use super::conditions::TRANSIENT;
 
 /// A pod's uid and the changes of its status.
 #[derive(Debug, Serialize)]
@@ -34,35 +34,35 @@ struct Precondition {
 pub fn status_patch(
     uid: &str,
     stored: &PodStatus,
-    wanted: &PodStatus,
+    desired: &PodStatus,
 ) -> Result<Option<StatusPatch>, serde_json::Error> {
     let mut status = Changes::default();
-    status.field("phase", &stored.phase, &wanted.phase)?;
-    status.field("reason", &stored.reason, &wanted.reason)?;
-    status.field("message", &stored.message, &wanted.message)?;
-    status.field("hostIP", &stored.host_ip, &wanted.host_ip)?;
-    status.merged_list("hostIPs", &stored.host_ips, &wanted.host_ips)?;
-    status.field("podIP", &stored.pod_ip, &wanted.pod_ip)?;
-    status.merged_list("podIPs", &stored.pod_ips, &wanted.pod_ips)?;
-    status.field("startTime", &stored.start_time, &wanted.start_time)?;
+    status.field("phase", &stored.phase, &desired.phase)?;
+    status.field("reason", &stored.reason, &desired.reason)?;
+    status.field("message", &stored.message, &desired.message)?;
+    status.field("hostIP", &stored.host_ip, &desired.host_ip)?;
+    status.merged_list("hostIPs", &stored.host_ips, &desired.host_ips)?;
+    status.field("podIP", &stored.pod_ip, &desired.pod_ip)?;
+    status.merged_list("podIPs", &stored.pod_ips, &desired.pod_ips)?;
+    status.field("startTime", &stored.start_time, &desired.start_time)?;
     let containers = [
-        ("containerStatuses", &stored.container_statuses, &wanted.container_statuses),
-        ("initContainerStatuses", &stored.init_container_statuses, &wanted.init_container_statuses),
+        ("containerStatuses", &stored.container_statuses, &desired.container_statuses),
+        ("initContainerStatuses", &stored.init_container_statuses, &desired.init_container_statuses),
         (
             "ephemeralContainerStatuses",
             &stored.ephemeral_container_statuses,
-            &wanted.ephemeral_container_statuses,
+            &desired.ephemeral_container_statuses,
         ),
     ];
-    for (name, stored, wanted) in containers {
-        status.field(name, &without_empty_states(stored), &without_empty_states(wanted))?;
+    for (name, stored, desired) in containers {
+        status.field(name, &without_empty_states(stored), &without_empty_states(desired))?;
     }
-    status.field("resources", &stored.resources, &wanted.resources)?;
-    status.field("allocatedResources", &stored.allocated_resources, &wanted.allocated_resources)?;
-    status.field("observedGeneration", &stored.observed_generation, &wanted.observed_generation)?;
+    status.field("resources", &stored.resources, &desired.resources)?;
+    status.field("allocatedResources", &stored.allocated_resources, &desired.allocated_resources)?;
+    status.field("observedGeneration", &stored.observed_generation, &desired.observed_generation)?;
     status.conditions(
         stored.conditions.as_deref().unwrap_or_default(),
-        wanted.conditions.as_deref().unwrap_or_default(),
+        desired.conditions.as_deref().unwrap_or_default(),
     )?;
     let metadata = Precondition { uid: uid.to_owned() };
     Ok((!status.0.is_empty()).then_some(StatusPatch { metadata, status }))
@@ -107,13 +107,13 @@ impl Changes {
         &mut self,
         name: &'static str,
         stored: &Option<T>,
-        wanted: &Option<T>,
+        desired: &Option<T>,
     ) -> Result<(), serde_json::Error> {
-        if stored == wanted {
+        if stored == desired {
             return Ok(());
         }
-        let new = to_raw_value(wanted)?;
-        let is_same = match (stored, wanted) {
+        let new = to_raw_value(desired)?;
+        let is_same = match (stored, desired) {
             (Some(stored), Some(_)) => to_raw_value(stored)?.get() == new.get(),
             _ => false,
         };
@@ -128,12 +128,12 @@ impl Changes {
         &mut self,
         name: &'static str,
         stored: &Option<Vec<T>>,
-        wanted: &Option<Vec<T>>,
+        desired: &Option<Vec<T>>,
     ) -> Result<(), serde_json::Error> {
-        self.field(name, stored, wanted)?;
-        if let (Some(new), Some(_), Some(wanted)) = (self.0.get_mut(name), stored, wanted) {
+        self.field(name, stored, desired)?;
+        if let (Some(new), Some(_), Some(desired)) = (self.0.get_mut(name), stored, desired) {
             let mut list = vec![json!({ "$patch": "replace" })];
-            for element in wanted {
+            for element in desired {
                 list.push(serde_json::to_value(element)?);
             }
             *new = to_raw_value(&list)?;
@@ -145,14 +145,14 @@ impl Changes {
     fn conditions(
         &mut self,
         stored: &[PodCondition],
-        wanted: &[PodCondition],
+        desired: &[PodCondition],
     ) -> Result<(), serde_json::Error> {
         let is_in = |list: &[PodCondition], kind: &str| list.iter().any(|condition| condition.type_ == kind);
         let mut changed: Vec<ConditionPatch<'_>> = Vec::new();
-        for kind in PASSING.into_iter().filter(|kind| is_in(stored, kind) && !is_in(wanted, kind)) {
+        for kind in TRANSIENT.into_iter().filter(|kind| is_in(stored, kind) && !is_in(desired, kind)) {
             changed.push(ConditionPatch::Change(json!({ "type": kind, "$patch": "delete" })));
         }
-        for condition in wanted {
+        for condition in desired {
             let before = stored.iter().find(|before| before.type_ == condition.type_);
             let Some(before) = before else {
                 changed.push(ConditionPatch::New(condition));
@@ -188,8 +188,8 @@ mod tests {
     }
 
     /// The patch as it is sent; null for none.
-    fn patch(stored: &PodStatus, wanted: &PodStatus) -> Value {
-        serde_json::to_value(status_patch("u", stored, wanted).unwrap()).unwrap()
+    fn patch(stored: &PodStatus, desired: &PodStatus) -> Value {
+        serde_json::to_value(status_patch("u", stored, desired).unwrap()).unwrap()
     }
 
     #[test]
@@ -202,7 +202,7 @@ mod tests {
                 {"type": "Ready", "status": "False", "reason": "ContainersNotReady"},
             ],
         }));
-        let wanted = status(json!({
+        let desired = status(json!({
             "phase": "Running", "qosClass": "BestEffort", "podIP": "10.0.0.2",
             "podIPs": [{"ip": "10.0.0.2"}],
             "conditions": [
@@ -211,7 +211,7 @@ mod tests {
             ],
         }));
         assert_eq!(
-            patch(&stored, &wanted),
+            patch(&stored, &desired),
             json!({"metadata": {"uid": "u"}, "status": {
                 "phase": "Running",
                 "podIP": "10.0.0.2",
@@ -219,7 +219,7 @@ mod tests {
                 "conditions": [{"type": "Ready", "status": "True", "reason": null}],
             }})
         );
-        assert_eq!(patch(&wanted, &wanted), Value::Null);
+        assert_eq!(patch(&desired, &desired), Value::Null);
     }
 
     #[test]
@@ -238,11 +238,11 @@ mod tests {
     #[test]
     fn an_empty_state_is_none() {
         let container = json!({"name": "a", "image": "", "imageID": "", "ready": true, "restartCount": 0});
-        let wanted = status(json!({"containerStatuses": [container]}));
-        let mut shown = serde_json::to_value(&wanted).unwrap();
+        let desired = status(json!({"containerStatuses": [container]}));
+        let mut shown = serde_json::to_value(&desired).unwrap();
         shown["containerStatuses"][0]["lastState"] = json!({});
         shown["containerStatuses"][0]["state"] = json!({});
-        assert_eq!(patch(&status(shown), &wanted), Value::Null);
+        assert_eq!(patch(&status(shown), &desired), Value::Null);
     }
 
     #[test]
@@ -254,8 +254,8 @@ mod tests {
     #[test]
     fn parts_of_a_second_are_no_difference() {
         let stored = status(json!({"startTime": "2026-01-01T00:00:01Z"}));
-        let wanted = status(json!({"startTime": "2026-01-01T00:00:01.5Z"}));
-        assert_ne!(stored, wanted);
-        assert_eq!(patch(&stored, &wanted), Value::Null);
+        let desired = status(json!({"startTime": "2026-01-01T00:00:01.5Z"}));
+        assert_ne!(stored, desired);
+        assert_eq!(patch(&stored, &desired), Value::Null);
     }
 }

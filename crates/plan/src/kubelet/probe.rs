@@ -16,7 +16,7 @@ use super::backoff::{add_seconds, go_duration};
 pub const WARM_UP_MS: i64 = 1000;
 /// The first and the longest pause between attempts while a container warms up, in
 /// milliseconds.
-const WARM_UP_PAUSE_MS: (i64, i64) = (4, 200);
+const WARM_UP_DELAY_MS: (i64, i64) = (4, 200);
 
 /// Which question a probe answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -94,7 +94,7 @@ impl Timing {
 /// The pause before attempt number `attempt` (from 0) of a probe whose connection was
 /// refused `age_ms` after the container's start; `None` once refusals count.
 pub fn warm_up_ms(attempt: u32, age_ms: i64) -> Option<i64> {
-    let (first, longest) = WARM_UP_PAUSE_MS;
+    let (first, longest) = WARM_UP_DELAY_MS;
     (age_ms < WARM_UP_MS).then(|| (first << attempt.min(8)).min(longest))
 }
 
@@ -104,20 +104,20 @@ pub struct ProbeState {
     /// What holds now; `None` before the first verdict.
     pub verdict: Option<bool>,
     last: Option<bool>,
-    in_a_row: u32,
+    consecutive: u32,
 }
 
 impl ProbeState {
     /// Counts a result; the verdict if it has just changed.
     pub fn record(&mut self, success: bool, timing: &Timing) -> Option<bool> {
         if self.last == Some(success) {
-            self.in_a_row = self.in_a_row.saturating_add(1);
+            self.consecutive = self.consecutive.saturating_add(1);
         } else {
             self.last = Some(success);
-            self.in_a_row = 1;
+            self.consecutive = 1;
         }
         let threshold = if success { timing.success_threshold } else { timing.failure_threshold };
-        if self.in_a_row < threshold || self.verdict == Some(success) {
+        if self.consecutive < threshold || self.verdict == Some(success) {
             return None;
         }
         self.verdict = Some(success);
@@ -189,7 +189,7 @@ impl ContainerProbes {
 
     /// Whether a probe of `kind` should run now at all: startup until it has succeeded,
     /// the others from then on, none once a restart is wanted.
-    pub fn wants(&self, kind: ProbeKind) -> bool {
+    pub fn should_run(&self, kind: ProbeKind) -> bool {
         if self.restart.is_some() {
             return false;
         }
@@ -227,8 +227,8 @@ pub fn timeout_message(probe: &Probe, at: &str, timing: &Timing) -> String {
     if let Some(action) = &probe.http_get {
         let scheme = action.scheme.as_deref().unwrap_or("HTTP").to_lowercase();
         let path = action.path.as_deref().unwrap_or_default().trim_start_matches('/');
-        let why = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
-        return format!("Get \"{scheme}://{at}/{path}\": {why}");
+        let error = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
+        return format!("Get \"{scheme}://{at}/{path}\": {error}");
     }
     if probe.grpc.is_some() {
         return format!(
@@ -304,15 +304,15 @@ mod tests {
             ..Default::default()
         };
         let mut probes = ContainerProbes::new(&container, false, false);
-        assert!(probes.wants(ProbeKind::Startup) && !probes.wants(ProbeKind::Liveness));
+        assert!(probes.should_run(ProbeKind::Startup) && !probes.should_run(ProbeKind::Liveness));
         assert!(probes.record(ProbeKind::Startup, &probe(1, 1), true));
-        assert!(!probes.wants(ProbeKind::Startup) && probes.wants(ProbeKind::Readiness));
+        assert!(!probes.should_run(ProbeKind::Startup) && probes.should_run(ProbeKind::Readiness));
         assert!(probes.started() && !probes.ready());
         assert!(probes.record(ProbeKind::Readiness, &probe(1, 1), true));
         assert!(probes.ready());
         assert!(probes.record(ProbeKind::Liveness, &probe(1, 1), false));
         assert_eq!(probes.restart.as_ref().map(|r| r.kind), Some(ProbeKind::Liveness));
-        assert!(ProbeKind::ALL.iter().all(|kind| !probes.wants(*kind)));
+        assert!(ProbeKind::ALL.iter().all(|kind| !probes.should_run(*kind)));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodCondition, ResourceRequirements};
 
-use super::conditions::{RESIZE_IN_PROGRESS, RESIZE_PENDING, dated_now};
+use super::conditions::{RESIZE_IN_PROGRESS, RESIZE_PENDING, true_condition};
 use super::decide::Cx;
 use super::quantity::{milli, units};
 use super::status;
@@ -26,7 +26,7 @@ pub(super) enum Resize<'a> {
 
 /// Whether a pod's containers have something else than its specification says.
 #[must_use]
-pub fn is_wanted(view: &PodView<'_>) -> bool {
+pub fn is_requested(view: &PodView<'_>) -> bool {
     view.pod.spec.as_ref().is_some_and(|spec| !changed(&Cx::new(view, spec)).is_empty())
 }
 
@@ -36,24 +36,24 @@ pub(super) fn decide<'a>(cx: &Cx<'a>) -> Resize<'a> {
     if changed.is_empty() {
         return Resize::Settled;
     }
-    let (wanted, node) = (pod_requests(cx.spec), cx.view.node);
+    let (requested, node) = (pod_requests(cx.spec), cx.view.node);
     let all = Resources {
         milli_cpu: i64::try_from(node.allocatable_cpu_milli).unwrap_or(i64::MAX),
         memory: i64::try_from(node.allocatable_memory).unwrap_or(i64::MAX),
         ..Resources::default()
     };
-    for (name, wanted, all, taken) in [
-        ("cpu", wanted.milli_cpu, all.milli_cpu, cx.view.others.milli_cpu),
-        ("memory", wanted.memory, all.memory, cx.view.others.memory),
+    for (name, requested, all, used) in [
+        ("cpu", requested.milli_cpu, all.milli_cpu, cx.view.others.milli_cpu),
+        ("memory", requested.memory, all.memory, cx.view.others.memory),
     ] {
-        if wanted > all {
+        if requested > all {
             let message =
-                format!("Node didn't have enough capacity: {name}, requested: {wanted}, capacity: {all}");
+                format!("Node didn't have enough capacity: {name}, requested: {requested}, capacity: {all}");
             return Resize::Pending("Infeasible", message);
         }
-        if wanted.saturating_add(taken) > all {
+        if requested.saturating_add(used) > all {
             let message = format!(
-                "Node didn't have enough resource: {name}, requested: {wanted}, used: {taken}, capacity: {all}"
+                "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {all}"
             );
             return Resize::Pending("Deferred", message);
         }
@@ -70,12 +70,17 @@ pub(super) fn conditions(cx: &Cx<'_>, resize: &Resize<'_>) -> Vec<PodCondition> 
     match resize {
         Resize::Settled => Vec::new(),
         Resize::Pending(reason, message) => {
-            vec![dated_now(cx, RESIZE_PENDING, Some(reason), Some(message.clone()))]
+            vec![true_condition(cx, RESIZE_PENDING, Some(reason), Some(message.clone()))]
         }
         Resize::Apply(_) => {
-            let failure = cx.view.memory.resize_failure.as_ref();
+            let failure = cx.view.state.resize_failure.as_ref();
             let reason = failure.map(|_| "Error");
-            vec![dated_now(cx, RESIZE_IN_PROGRESS, reason, failure.map(|failure| failure.message.clone()))]
+            vec![true_condition(
+                cx,
+                RESIZE_IN_PROGRESS,
+                reason,
+                failure.map(|failure| failure.message.clone()),
+            )]
         }
     }
 }
@@ -87,7 +92,7 @@ pub(super) fn applied<'a>(
     container: &'a Container,
 ) -> Option<&'a ResourceRequirements> {
     let own = container.resources.as_ref();
-    if let Some(applied) = cx.view.memory.applied.get(&record.id) {
+    if let Some(applied) = cx.view.state.applied.get(&record.id) {
         return Some(applied);
     }
     let stored = [ContainerKind::Regular, ContainerKind::Sidecar]
@@ -103,8 +108,8 @@ fn changed<'a>(cx: &Cx<'a>) -> Vec<(&'a ContainerRecord, &'a Container)> {
     let all = containers(cx.spec).filter(|(kind, _)| *kind != ContainerKind::Init);
     let found = all.filter_map(|(_, container)| {
         let record = cx.latest(&container.name).filter(|record| record.state == ContainerPhase::Running)?;
-        let (has, wants) = (applied(cx, record, container), container.resources.as_ref());
-        let differs = has != wants && amounts(has) != amounts(wants);
+        let (actual, desired) = (applied(cx, record, container), container.resources.as_ref());
+        let differs = actual != desired && amounts(actual) != amounts(desired);
         (differs || is_pod_level_new(cx)).then_some((record, container))
     });
     found.collect()
@@ -112,7 +117,7 @@ fn changed<'a>(cx: &Cx<'a>) -> Vec<(&'a ContainerRecord, &'a Container)> {
 
 /// Whether the pod as a whole was given other limits than its containers were told.
 fn is_pod_level_new(cx: &Cx<'_>) -> bool {
-    let known = cx.view.memory.pod_applied.as_ref().or(cx.view.status.resources.as_ref());
+    let known = cx.view.state.pod_applied.as_ref().or(cx.view.status.resources.as_ref());
     known.is_some_and(|known| amounts(Some(known)) != amounts(cx.spec.resources.as_ref()))
 }
 

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, PodSpec};
 
 use super::decide::Cx;
-use super::view::{ContainerKind, ContainerPhase, ContainerRecord, Memory, RestartAll, containers};
+use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodSyncState, RestartAll, containers};
 
 /// The action that restarts the whole pod.
 const RESTART_ALL_CONTAINERS: &str = "RestartAllContainers";
@@ -20,10 +20,10 @@ pub(super) fn may_restart_all(spec: &PodSpec) -> bool {
     rules.any(|rule| rule.action == RESTART_ALL_CONTAINERS)
 }
 
-impl Memory {
+impl PodSyncState {
     /// Notes an exit that restarts all containers: whatever has been made until `now` is outdated.
     /// To be told before each plan; an exit from before this kubelet knew the pod counts from its time.
-    pub fn notice_restart(&mut self, spec: &PodSpec, records: &[ContainerRecord], now: Timestamp) {
+    pub fn observe_restart_all(&mut self, spec: &PodSpec, records: &[ContainerRecord], now: Timestamp) {
         if !may_restart_all(spec) {
             return;
         }
@@ -58,7 +58,7 @@ fn rule(container: &Container, exit_code: i32) -> Option<&ContainerRestartRule> 
 
 impl Cx<'_> {
     /// Whether a container whose newest run ended with `exit_code` starts again.
-    pub(super) fn starts_again(&self, kind: ContainerKind, container: &Container, exit_code: i32) -> bool {
+    pub(super) fn should_restart(&self, kind: ContainerKind, container: &Container, exit_code: i32) -> bool {
         let policy = container.restart_policy.as_ref().or(self.spec.restart_policy.as_ref());
         let by_itself = match kind {
             ContainerKind::Ephemeral => return false,
@@ -76,12 +76,12 @@ impl Cx<'_> {
 
     /// Whether a container is from before the last restart of them all.
     pub(super) fn is_outdated(&self, record: &ContainerRecord) -> bool {
-        self.view.memory.restart_all.as_ref().is_some_and(|restart| record.created_at < restart.at)
+        self.view.state.restart_all.as_ref().is_some_and(|restart| record.created_at < restart.at)
     }
 
     /// Whether a container ran on into the last restart of them all, which ended it.
-    pub(super) fn ended_for_restart(&self, record: &ContainerRecord) -> bool {
-        let restart = self.view.memory.restart_all.as_ref();
+    pub(super) fn was_stopped_for_restart(&self, record: &ContainerRecord) -> bool {
+        let restart = self.view.state.restart_all.as_ref();
         restart.is_some_and(|restart| record.created_at < restart.at && Some(restart.at) < record.finished_at)
     }
 
@@ -89,6 +89,6 @@ impl Cx<'_> {
     pub(super) fn is_restarting_all(&self) -> bool {
         let own = |name: &str| containers(self.spec).any(|(_, container)| container.name == name);
         let mut records = self.view.containers.iter().filter(|record| own(&record.name));
-        self.view.memory.restart_all.is_some() && records.all(|record| self.is_outdated(record))
+        self.view.state.restart_all.is_some() && records.all(|record| self.is_outdated(record))
     }
 }

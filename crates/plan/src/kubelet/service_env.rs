@@ -14,12 +14,12 @@ pub(crate) fn variables<'a>(services: impl IntoIterator<Item = &'a Service>) -> 
         }
         let ports = spec.ports.as_deref().unwrap_or_default();
         let prefix = variable_name(service.metadata.name.as_deref().unwrap_or_default());
-        one(&prefix, ip, ports, &mut out);
+        add_service(&prefix, ip, ports, &mut out);
     }
     out
 }
 
-fn one(prefix: &str, ip: &str, ports: &[ServicePort], out: &mut Vec<(String, String)>) {
+fn add_service(prefix: &str, ip: &str, ports: &[ServicePort], out: &mut Vec<(String, String)>) {
     let Some(first) = ports.first() else { return };
     out.push((format!("{prefix}_SERVICE_HOST"), ip.to_owned()));
     out.push((format!("{prefix}_SERVICE_PORT"), first.port.to_string()));

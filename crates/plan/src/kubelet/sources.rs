@@ -67,7 +67,7 @@ impl Sources {
 }
 
 /// What the environment of `container` refers to.
-pub fn of_environment(container: &Container) -> BTreeSet<SourceRef> {
+pub fn env_references(container: &Container) -> BTreeSet<SourceRef> {
     let mut out = BTreeSet::new();
     for from in container.env_from.iter().flatten() {
         if let Some(map) = &from.config_map_ref {
@@ -89,10 +89,10 @@ pub fn of_environment(container: &Container) -> BTreeSet<SourceRef> {
 }
 
 /// What the pod's volumes refer to.
-pub fn of_volumes(spec: &PodSpec) -> (BTreeSet<SourceRef>, BTreeSet<TokenRef>) {
+pub fn volume_references(spec: &PodSpec) -> (BTreeSet<SourceRef>, BTreeSet<TokenRef>) {
     let (mut objects, mut tokens) = (BTreeSet::new(), BTreeSet::new());
     for volume in spec.volumes.iter().flatten() {
-        of_volume(volume, &mut objects, &mut tokens);
+        add_references(volume, &mut objects, &mut tokens);
     }
     (objects, tokens)
 }
@@ -103,7 +103,7 @@ pub fn refresh_after_s(spec: &PodSpec) -> Option<i64> {
     let of_volume = |volume: &Volume| match &volume.projected {
         Some(projected) => {
             let mut sources = projected.sources.iter().flatten();
-            Some(if sources.all(is_access) { ACCESS_REFRESH_S } else { REFRESH_S })
+            Some(if sources.all(is_api_access) { ACCESS_REFRESH_S } else { REFRESH_S })
         }
         None => {
             let is_changing =
@@ -116,12 +116,12 @@ pub fn refresh_after_s(spec: &PodSpec) -> Option<i64> {
 
 /// Whether a pod's volumes show what may change at any time: they are brought up to date when the pod is edited,
 /// and before a container of it starts again.
-pub fn is_changing(spec: &PodSpec) -> bool {
+pub fn has_dynamic_volumes(spec: &PodSpec) -> bool {
     refresh_after_s(spec) == Some(REFRESH_S)
 }
 
 /// Whether a source is one of those that the admission of pods gives to all.
-fn is_access(source: &VolumeProjection) -> bool {
+fn is_api_access(source: &VolumeProjection) -> bool {
     let is_token =
         |token: &ServiceAccountTokenProjection| token.expiration_seconds >= Some(TOKEN_EXPIRATION_DEFAULT_S);
     let is_namespace = |file: &DownwardAPIVolumeFile| {
@@ -132,7 +132,7 @@ fn is_access(source: &VolumeProjection) -> bool {
         || source.downward_api.as_ref().is_some_and(|api| api.items.iter().flatten().all(is_namespace))
 }
 
-fn of_volume(volume: &Volume, objects: &mut BTreeSet<SourceRef>, tokens: &mut BTreeSet<TokenRef>) {
+fn add_references(volume: &Volume, objects: &mut BTreeSet<SourceRef>, tokens: &mut BTreeSet<TokenRef>) {
     if let Some(map) = &volume.config_map {
         objects.insert(SourceRef::ConfigMap(map.name.clone()));
     }

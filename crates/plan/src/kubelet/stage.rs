@@ -64,7 +64,7 @@ pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: 
     let mut all = pod.spec.iter().flat_map(containers);
     let is_init = all.any(|(kind, it)| it.name == name && kind == ContainerKind::Init);
     let is_regular = pod.spec.iter().flat_map(|spec| &spec.containers).any(|it| it.name == name);
-    let of_job = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Job");
+    let is_job_pod = pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Job");
     let found = stages.into_iter().find(|stage| {
         stage.container.as_deref().map_or(!is_init, |wanted| wanted == name)
             && stage.attempts.is_none_or(|attempts| attempt < attempts)
@@ -76,7 +76,7 @@ pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: 
     (&pod.metadata.uid, name, attempt).hash(&mut hasher);
     let jitter = stage.jitter.unwrap_or_default() / 1000 * u32::try_from(hasher.finish() % 1000).unwrap_or(0);
     let vary = |time: Option<Duration>| time.map(|time| time.saturating_add(jitter));
-    let exits = is_init || (is_regular && of_job) || stage.exit_code.is_some() || stage.reason.is_some();
+    let exits = is_init || (is_regular && is_job_pod) || stage.exit_code.is_some() || stage.reason.is_some();
     Stage {
         start_after: vary(stage.start_after),
         ready_after: vary(stage.ready_after),

@@ -33,7 +33,7 @@ pub enum ManifestError {
 ///
 /// # Errors
 /// What is wrong with the manifest.
-pub fn of_manifest(manifest: &Value, node: &str) -> Result<Pod, ManifestError> {
+pub fn from_manifest(manifest: &Value, node: &str) -> Result<Pod, ManifestError> {
     let text = |key: &str| manifest.get(key).and_then(Value::as_str).unwrap_or_default();
     if (text("apiVersion"), text("kind")) != ("v1", "Pod") {
         return Err(ManifestError::Kind(format!("{} {}", text("apiVersion"), text("kind"))));
@@ -122,20 +122,20 @@ mod tests {
 
     #[test]
     fn a_file_becomes_a_pod_of_its_node_and_a_mirror() {
-        let pod = of_manifest(&manifest("a"), "n1").unwrap();
+        let pod = from_manifest(&manifest("a"), "n1").unwrap();
         assert_eq!(pod.metadata.name.as_deref(), Some("web-n1"));
         assert!(is_static(&pod) && !is_mirror(&pod));
         let mirror = mirror_of(&pod, "n1", "uid-n1");
         assert!(is_mirror(&mirror) && !is_static(&mirror) && mirrors(&mirror, &pod));
         assert_eq!(mirror.metadata.owner_references.as_ref().unwrap()[0].uid, "uid-n1");
-        let changed = of_manifest(&manifest("b"), "n1").unwrap();
+        let changed = from_manifest(&manifest("b"), "n1").unwrap();
         assert_ne!(changed.metadata.uid, pod.metadata.uid);
         assert!(!mirrors(&mirror, &changed));
     }
 
     #[test]
     fn what_is_wrong_is_told() {
-        let told = |value: Value| of_manifest(&value, "n").unwrap_err().to_string();
+        let told = |value: Value| from_manifest(&value, "n").unwrap_err().to_string();
         assert_eq!(told(json!({"apiVersion": "v1", "kind": "Node"})), "it holds no v1 Pod but v1 Node");
         assert_eq!(told(json!({"apiVersion": "v1", "kind": "Pod"})), "the pod has no metadata.name");
         let empty =

@@ -40,31 +40,28 @@ pub(super) fn running(cx: &Cx<'_>, phase: &str, statuses: Statuses, resize: &Res
 }
 
 /// The status of a pod that is being ended.
-pub(super) fn ending(cx: &Cx<'_>, ending: TerminationCause) -> PodStatus {
+pub(super) fn terminating(cx: &Cx<'_>, cause: TerminationCause) -> PodStatus {
     let mut statuses = container_statuses(cx, &[]);
     let stopped = !cx.any_running();
     if stopped
-        && matches!(
-            ending,
-            TerminationCause::Deleted | TerminationCause::Deadline | TerminationCause::Evicted
-        )
+        && matches!(cause, TerminationCause::Deleted | TerminationCause::Deadline | TerminationCause::Evicted)
     {
         for status in statuses.init.iter_mut().chain(&mut statuses.regular) {
-            close(status);
+            mark_terminated(status);
         }
     }
     let known = cx.view.status.phase.as_deref().filter(|p| matches!(*p, "Succeeded" | "Failed"));
-    let phase = match (known, ending) {
+    let phase = match (known, cause) {
         (Some(known), _) => known,
         (None, TerminationCause::Deadline | TerminationCause::Evicted) if stopped => "Failed",
         (None, TerminationCause::Deleted) if stopped => deleted_phase(&statuses),
-        _ => shown_phase(cx, phase(cx, &statuses)),
+        _ => reported_phase(cx, phase(cx, &statuses)),
     };
     let mut status = assemble(cx, phase, statuses);
-    if let (TerminationCause::Evicted, Some(eviction)) = (ending, &cx.view.memory.eviction) {
+    if let (TerminationCause::Evicted, Some(eviction)) = (cause, &cx.view.state.eviction) {
         status.reason = Some(eviction.reason.to_owned());
         status.message = Some(eviction.message.clone());
-        if eviction.is_refusal {
+        if eviction.is_rejection {
             // Nothing of it has ever run, so that kubectl shows the reason.
             return PodStatus { init_container_statuses: None, container_statuses: None, ..status };
         }
@@ -73,7 +70,7 @@ pub(super) fn ending(cx: &Cx<'_>, ending: TerminationCause) -> PodStatus {
         conditions.push(disruption(cx, eviction));
         return status;
     }
-    if ending == TerminationCause::Deadline && known.is_none() {
+    if cause == TerminationCause::Deadline && known.is_none() {
         return PodStatus {
             reason: Some(reason::DEADLINE_EXCEEDED.to_owned()),
             message: Some(DEADLINE_MESSAGE.to_owned()),
@@ -101,14 +98,14 @@ pub(super) fn container_statuses(cx: &Cx<'_>, decisions: &[ContainerDecision<'_>
 
 /// The phase that container statuses add up to.
 pub(super) fn phase(cx: &Cx<'_>, statuses: &Statuses) -> &'static str {
-    let passed = cx.has_begun();
+    let passed = cx.is_initialized();
     let mut pending = false;
     for ((kind, container), status) in containers(cx.spec).zip(&statuses.init) {
-        let exit_code = ended(status).map(|t| t.exit_code);
+        let exit_code = termination(status).map(|t| t.exit_code);
         match kind {
             ContainerKind::Sidecar => pending |= !passed && status.started != Some(true),
             _ if exit_code == Some(0) => {}
-            _ if exit_code.is_some_and(|code| !cx.starts_again(kind, container, code)) => return "Failed",
+            _ if exit_code.is_some_and(|code| !cx.should_restart(kind, container, code)) => return "Failed",
             _ => pending |= !passed,
         }
     }
@@ -118,7 +115,7 @@ pub(super) fn phase(cx: &Cx<'_>, statuses: &Statuses) -> &'static str {
         match (&status.state, before) {
             (Some(ContainerState { running: Some(_), .. }), _) => running = true,
             (Some(ContainerState { terminated: Some(end), .. }), _) | (_, Some(end)) => {
-                restarting |= cx.starts_again(ContainerKind::Regular, container, end.exit_code);
+                restarting |= cx.should_restart(ContainerKind::Regular, container, end.exit_code);
                 failed |= end.exit_code != 0;
             }
             _ => waiting = true,
@@ -153,12 +150,12 @@ pub(super) fn has_run(stored: &ContainerStatus) -> bool {
 
 /// How a container that only its stored status tells of has ended, or must have.
 pub(super) fn stored_exit_code(stored: &ContainerStatus) -> i32 {
-    lost_end(stored).exit_code
+    lost_termination(stored).exit_code
 }
 
 /// When the kubelet took the pod on.
 pub(super) fn start_time(view: &PodView<'_>) -> Option<Timestamp> {
-    view.status.start_time.as_ref().map(|t| t.0).or(view.memory.first_seen)
+    view.status.start_time.as_ref().map(|t| t.0).or(view.state.first_seen)
 }
 
 /// A time as the API stores it.
@@ -167,7 +164,7 @@ pub(super) fn time(at: Timestamp) -> Time {
 }
 
 /// A terminal phase is not shown while a container still runs.
-fn shown_phase(cx: &Cx<'_>, phase: &'static str) -> &'static str {
+fn reported_phase(cx: &Cx<'_>, phase: &'static str) -> &'static str {
     match phase {
         "Succeeded" | "Failed" if cx.any_running() => "Running",
         other => other,
@@ -175,7 +172,7 @@ fn shown_phase(cx: &Cx<'_>, phase: &'static str) -> &'static str {
 }
 
 fn deleted_phase(statuses: &Statuses) -> &'static str {
-    let succeeded = |s: &ContainerStatus| ended(s).is_some_and(|t| t.exit_code == 0);
+    let succeeded = |s: &ContainerStatus| termination(s).is_some_and(|t| t.exit_code == 0);
     if statuses.regular.iter().all(succeeded) { "Succeeded" } else { "Failed" }
 }
 
@@ -297,15 +294,17 @@ fn states(
         Some(record) => {
             let previous = cx
                 .previous(&container.name)
-                .map(|r| ended_state(terminated(cx, r, known)))
+                .map(|r| terminated_state(terminated(cx, r, known)))
                 .or_else(|| carried_over(cx, record, known));
-            let failed = cx.view.memory.failures.contains_key(&container.name);
+            let failed = cx.view.state.failures.contains_key(&container.name);
             let outdated = cx.is_outdated(record);
-            match (record.state, waiting_after_end(decision, failed, outdated)) {
+            match (record.state, is_waiting_after_exit(decision, failed, outdated)) {
                 (ContainerPhase::Running, _) => (running_state(record), previous),
-                (ContainerPhase::Exited, false) => (ended_state(terminated(cx, record, known)), previous),
+                (ContainerPhase::Exited, false) => {
+                    (terminated_state(terminated(cx, record, known)), previous)
+                }
                 (ContainerPhase::Exited, true) => {
-                    (waiting(), Some(ended_state(terminated(cx, record, known))))
+                    (waiting(), Some(terminated_state(terminated(cx, record, known))))
                 }
                 _ => (waiting(), previous),
             }
@@ -313,7 +312,7 @@ fn states(
         None => match known.filter(|s| has_run(s)) {
             None => (waiting(), None),
             Some(lost) => {
-                let end = ended_state(lost_end(lost));
+                let end = terminated_state(lost_termination(lost));
                 match decision {
                     None | Some(Decision::Done) => (end, lost.last_state.clone()),
                     Some(_) => (waiting(), Some(end)),
@@ -325,9 +324,9 @@ fn states(
 
 /// Whether a container that has ended is shown as waiting for its next start, whose last
 /// attempt may have `failed`, or which is `outdated`.
-fn waiting_after_end(decision: Option<&Decision<'_>>, failed: bool, outdated: bool) -> bool {
+fn is_waiting_after_exit(decision: Option<&Decision<'_>>, failed: bool, outdated: bool) -> bool {
     match decision {
-        Some(Decision::Crash { .. } | Decision::Failed(_)) => true,
+        Some(Decision::CrashBackoff { .. } | Decision::Failed(_)) => true,
         Some(Decision::Start { .. }) => failed || outdated,
         Some(Decision::Blocked) => outdated,
         _ => false,
@@ -345,7 +344,7 @@ fn carried_over(
     if known.container_id.as_deref() == Some(container_id(cx, record).as_str()) {
         return known.last_state.clone();
     }
-    (record.attempt > 0).then(|| ended_state(lost_end(known)))
+    (record.attempt > 0).then(|| terminated_state(lost_termination(known)))
 }
 
 fn waiting_state(
@@ -354,19 +353,19 @@ fn waiting_state(
     container: &Container,
     decision: Option<&Decision<'_>>,
 ) -> ContainerState {
-    let failure = cx.view.memory.failures.get(&container.name);
-    let (why, message) = match (decision, failure) {
-        (Some(Decision::Crash { delay_s, .. }), _) => {
+    let failure = cx.view.state.failures.get(&container.name);
+    let (state_reason, message) = match (decision, failure) {
+        (Some(Decision::CrashBackoff { delay_s, .. }), _) => {
             let message = crash_message(cx.view.pod, &container.name, *delay_s);
             (reason::CRASH_LOOP_BACK_OFF, Some(message))
         }
         (Some(Decision::Failed(_) | Decision::Start { .. }), Some(failure)) => {
-            failure_shown(failure, container, cx.view.now)
+            failure_reason(failure, container, cx.view.now)
         }
         _ => (creating_reason(cx, kind), None),
     };
     ContainerState {
-        waiting: Some(ContainerStateWaiting { reason: Some(why.to_owned()), message }),
+        waiting: Some(ContainerStateWaiting { reason: Some(state_reason.to_owned()), message }),
         ..ContainerState::default()
     }
 }
@@ -384,7 +383,11 @@ fn creating_reason(cx: &Cx<'_>, kind: ContainerKind) -> &'static str {
     }
 }
 
-fn failure_shown(failure: &Failure, container: &Container, now: Timestamp) -> (&'static str, Option<String>) {
+fn failure_reason(
+    failure: &Failure,
+    container: &Container,
+    now: Timestamp,
+) -> (&'static str, Option<String>) {
     let shown_until = add_seconds(failure.failed_at, PULL_ERROR_SHOWN_S);
     if failure.reason != reason::ERR_IMAGE_PULL || now < shown_until {
         return (failure.reason, Some(failure.message.clone()));
@@ -400,13 +403,13 @@ fn crash_message(pod: &Pod, container: &str, delay_s: i64) -> String {
 }
 
 /// Turns a container that never ran, and now never will, into an ended one.
-fn close(status: &mut ContainerStatus) {
-    if ended(status).is_some() {
+fn mark_terminated(status: &mut ContainerStatus) {
+    if termination(status).is_some() {
         return;
     }
     status.ready = false;
     status.started = Some(false);
-    status.state = Some(ended_state(ContainerStateTerminated {
+    status.state = Some(terminated_state(ContainerStateTerminated {
         exit_code: LOST_EXIT_CODE,
         reason: Some(reason::CONTAINER_STATUS_UNKNOWN.to_owned()),
         message: Some("The container could not be located when the pod was terminated".to_owned()),
@@ -419,7 +422,7 @@ fn running_state(record: &ContainerRecord) -> ContainerState {
     ContainerState { running: Some(ContainerStateRunning { started_at }), ..ContainerState::default() }
 }
 
-fn ended_state(end: ContainerStateTerminated) -> ContainerState {
+fn terminated_state(end: ContainerStateTerminated) -> ContainerState {
     ContainerState { terminated: Some(end), ..ContainerState::default() }
 }
 
@@ -430,15 +433,15 @@ fn terminated(
     known: Option<&ContainerStatus>,
 ) -> ContainerStateTerminated {
     let id = container_id(cx, record);
-    let told = known.into_iter().flat_map(|status| [&status.state, &status.last_state]).flatten();
-    let mut told = told.filter_map(|state| state.terminated.as_ref());
+    let reported = known.into_iter().flat_map(|status| [&status.state, &status.last_state]).flatten();
+    let mut reported = reported.filter_map(|state| state.terminated.as_ref());
     // Only the restart itself can tell its victims from others: once it is past, their status does.
-    let was_victim = told.any(|end| {
+    let was_victim = reported.any(|end| {
         end.container_id.as_ref() == Some(&id)
             && end.reason.as_deref() == Some(reason::RESTARTING_ALL_CONTAINERS)
     });
-    let why = match (record.reason.as_str(), record.exit_code) {
-        _ if was_victim || cx.ended_for_restart(record) => reason::RESTARTING_ALL_CONTAINERS,
+    let state_reason = match (record.reason.as_str(), record.exit_code) {
+        _ if was_victim || cx.was_stopped_for_restart(record) => reason::RESTARTING_ALL_CONTAINERS,
         ("", 0) => reason::COMPLETED,
         ("", _) => reason::ERROR,
         (given, _) => given,
@@ -446,7 +449,7 @@ fn terminated(
     ContainerStateTerminated {
         container_id: Some(id),
         exit_code: record.exit_code,
-        reason: Some(why.to_owned()),
+        reason: Some(state_reason.to_owned()),
         message: (!record.message.is_empty()).then(|| record.message.clone()),
         started_at: record.started_at.map(time),
         finished_at: record.finished_at.map(time),
@@ -455,8 +458,8 @@ fn terminated(
 }
 
 /// The end of a container that only its stored status tells of.
-fn lost_end(stored: &ContainerStatus) -> ContainerStateTerminated {
-    if let Some(end) = ended(stored) {
+fn lost_termination(stored: &ContainerStatus) -> ContainerStateTerminated {
+    if let Some(end) = termination(stored) {
         return end.clone();
     }
     let waiting = stored.state.as_ref().is_some_and(|s| s.waiting.is_some());
@@ -475,7 +478,7 @@ fn lost_end(stored: &ContainerStatus) -> ContainerStateTerminated {
     }
 }
 
-fn ended(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+fn termination(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     status.state.as_ref().and_then(|s| s.terminated.as_ref())
 }
 

@@ -25,7 +25,7 @@ struct World {
     status: PodStatus,
     sandboxes: Vec<Sandbox>,
     containers: Vec<ContainerRecord>,
-    memory: Memory,
+    memory: PodSyncState,
     now: Timestamp,
     next_id: u32,
     /// What other pods of the node ask for.
@@ -48,7 +48,7 @@ impl World {
             status: PodStatus { phase: Some("Pending".into()), ..Default::default() },
             sandboxes: Vec::new(),
             containers: Vec::new(),
-            memory: Memory { first_seen: Some(now), ..Default::default() },
+            memory: PodSyncState { first_seen: Some(now), ..Default::default() },
             now,
             next_id: 0,
             others: Resources::default(),
@@ -57,7 +57,7 @@ impl World {
     }
 
     fn plan(&mut self) -> Plan {
-        self.memory.notice_restart(self.pod.spec.as_ref().unwrap(), &self.containers, self.now);
+        self.memory.observe_restart_all(self.pod.spec.as_ref().unwrap(), &self.containers, self.now);
         let node = NodeFacts {
             name: "n".into(),
             host_ips: vec!["127.0.0.1".into()],
@@ -76,7 +76,7 @@ impl World {
             node: &node,
             sandboxes: &self.sandboxes,
             containers: &self.containers,
-            memory: &self.memory,
+            state: &self.memory,
             now: self.now,
         })
     }
@@ -98,7 +98,7 @@ impl World {
             ["evict", grace, message @ ..] => {
                 let (message, grace_s) = (message.join(" "), grace.parse().unwrap());
                 self.memory.eviction =
-                    Some(Eviction { reason: reason::EVICTED, message, grace_s, is_refusal: false });
+                    Some(Eviction { reason: reason::EVICTED, message, grace_s, is_rejection: false });
             }
             ["resize", name, cpu] => {
                 let spec = self.pod.spec.as_mut().unwrap();
@@ -128,7 +128,7 @@ impl World {
                 }
             }
             ["restart", "kubelet"] => {
-                self.memory = Memory { first_seen: Some(self.now), ..Default::default() };
+                self.memory = PodSyncState { first_seen: Some(self.now), ..Default::default() };
             }
             other => panic!("no such command: {other:?}"),
         }

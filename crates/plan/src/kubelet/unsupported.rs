@@ -6,21 +6,21 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 /// The fields of `spec` that have no effect here, as paths with what is missing. Empty for a
 /// pod that gets all it asks for.
 #[must_use]
-pub fn without_effect(spec: &PodSpec) -> Vec<String> {
+pub fn unsupported_fields(spec: &PodSpec) -> Vec<String> {
     let mut found = Vec::new();
     if spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()) {
         found.push("spec.resourceClaims: there are no devices".to_owned());
     }
     for (index, container) in spec.init_containers.iter().flatten().enumerate() {
-        of_container(container, &format!("spec.initContainers[{index}]"), &mut found);
+        check_container(container, &format!("spec.initContainers[{index}]"), &mut found);
     }
     for (index, container) in spec.containers.iter().enumerate() {
-        of_container(container, &format!("spec.containers[{index}]"), &mut found);
+        check_container(container, &format!("spec.containers[{index}]"), &mut found);
     }
     found
 }
 
-fn of_container(container: &Container, path: &str, found: &mut Vec<String>) {
+fn check_container(container: &Container, path: &str, found: &mut Vec<String>) {
     for (index, port) in container.ports.iter().flatten().enumerate() {
         if let (Some(host_port), Some("SCTP")) = (port.host_port, port.protocol.as_deref()) {
             found.push(format!("{path}.ports[{index}].hostPort: SCTP port {host_port} is not opened"));
@@ -43,7 +43,7 @@ mod tests {
             "volumes": [{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}],
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2", "memory": "1Mi"}}}],
         }));
-        assert_eq!(without_effect(&spec), Vec::<String>::new());
+        assert_eq!(unsupported_fields(&spec), Vec::<String>::new());
     }
 
     #[test]
@@ -54,7 +54,7 @@ mod tests {
             "containers": [{"name": "c",
                 "ports": [{"containerPort": 1, "hostPort": 1}, {"containerPort": 2, "hostPort": 2, "protocol": "SCTP"}]}],
         }));
-        let paths: Vec<String> = without_effect(&spec)
+        let paths: Vec<String> = unsupported_fields(&spec)
             .iter()
             .map(|f| f.split(':').next().unwrap_or_default().to_owned())
             .collect();

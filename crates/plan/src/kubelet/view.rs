@@ -7,7 +7,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, PodStatus, ResourceRequirements};
 
-use super::backoff::{CrashLoop, Failure, rule_of};
+use super::backoff::{CrashLoop, Failure, policy_for};
 use super::probe::ContainerProbes;
 use crate::scheduler::resources::Resources;
 
@@ -31,7 +31,7 @@ pub struct PodView<'a> {
     /// Every container of this pod that the runtime has, in any of its sandboxes.
     pub containers: &'a [ContainerRecord],
     /// What the kubelet remembers about it.
-    pub memory: &'a Memory,
+    pub state: &'a PodSyncState,
     /// The time.
     pub now: Timestamp,
 }
@@ -125,7 +125,7 @@ pub struct ContainerRecord {
 
 /// What the kubelet remembers about a pod; lost at a restart and then relearned.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Memory {
+pub struct PodSyncState {
     /// When this kubelet first saw the pod.
     pub first_seen: Option<Timestamp>,
     /// Restarts by container name.
@@ -175,7 +175,7 @@ pub struct Eviction {
     /// Seconds from asking the containers to end to killing them.
     pub grace_s: i64,
     /// The pod never began here: nothing is disrupted.
-    pub is_refusal: bool,
+    pub is_rejection: bool,
 }
 
 /// Whether the pod's volumes are there.
@@ -202,10 +202,10 @@ pub enum ApiDelete {
     Failed(Failure),
 }
 
-impl Memory {
+impl PodSyncState {
     /// Notes that `container` could not be started.
-    pub fn start_failed(&mut self, container: &str, why: &'static str, message: String, now: Timestamp) {
-        let failure = Failure::after(self.failures.get(container), rule_of(why), why, message, now);
+    pub fn start_failed(&mut self, container: &str, reason: &'static str, message: String, now: Timestamp) {
+        let failure = Failure::after(self.failures.get(container), policy_for(reason), reason, message, now);
         self.failures.insert(container.to_owned(), failure);
     }
 

@@ -30,7 +30,7 @@ pub struct Cluster {
     nodes: Vec<NodeInfo>,
     index: HashMap<Arc<str>, usize>,
     /// Those of `nodes` whose object is known.
-    known: usize,
+    node_count: usize,
     pods: HashMap<Uid, Placed>,
     /// Written, unconfirmed bindings by deadline.
     deadlines: BTreeSet<(Duration, Uid)>,
@@ -65,12 +65,12 @@ enum State {
 impl Cluster {
     /// How many nodes there are.
     pub fn len(&self) -> usize {
-        self.known
+        self.node_count
     }
 
     /// Whether there is no node.
     pub fn is_empty(&self) -> bool {
-        self.known == 0
+        self.node_count == 0
     }
 
     /// A node, if its object is known.
@@ -79,8 +79,8 @@ impl Cluster {
     }
 
     /// The nodes, beginning at some turn; the order only changes when nodes come and go.
-    pub fn nodes_from(&self, turn: usize) -> impl Iterator<Item = &NodeInfo> {
-        let start = turn.checked_rem(self.nodes.len()).unwrap_or(0);
+    pub fn nodes_from(&self, offset: usize) -> impl Iterator<Item = &NodeInfo> {
+        let start = offset.checked_rem(self.nodes.len()).unwrap_or(0);
         let (before, after) = self.nodes.split_at(start);
         after.iter().chain(before).filter(|info| info.node().is_some())
     }
@@ -123,7 +123,7 @@ impl Cluster {
     }
 
     /// Forgets about it: the pod has a node, or is gone.
-    pub fn withdraw(&mut self, uid: &str) {
+    pub fn remove_nomination(&mut self, uid: &str) {
         self.nominated.remove(uid);
     }
 
@@ -136,8 +136,8 @@ impl Cluster {
     /// there are none.
     pub fn with_nominated(&self, node: &NodeInfo, pod: &PodInfo) -> Option<NodeInfo> {
         let mut full = None;
-        for (other, place) in self.nominated.values() {
-            if place == node.name() && other.uid != pod.uid && other.priority >= pod.priority {
+        for (other, nominated_node) in self.nominated.values() {
+            if nominated_node == node.name() && other.uid != pod.uid && other.priority >= pod.priority {
                 full.get_or_insert_with(|| node.clone()).add_pod(Arc::clone(other));
             }
         }
@@ -168,7 +168,7 @@ impl Cluster {
         let change = NodeChange::between(info.node(), node);
         let before: Vec<String> = info.images().keys().cloned().collect();
         if info.node().is_none() {
-            self.known += 1;
+            self.node_count += 1;
         }
         match change {
             NodeChange::NONE => info.set_node(Some(Arc::clone(node))),
@@ -190,7 +190,7 @@ impl Cluster {
         }
         let images: Vec<String> = info.images().keys().cloned().collect();
         self.move_node(at, None);
-        self.known -= 1;
+        self.node_count -= 1;
         self.forget_images(&images);
         self.drop_if_empty(at);
     }
@@ -320,8 +320,8 @@ mod tests {
         cluster.node(node).unwrap().requested().milli_cpu
     }
 
-    fn names(cluster: &Cluster, turn: usize) -> Vec<&str> {
-        cluster.nodes_from(turn).map(|info| &**info.name()).collect()
+    fn names(cluster: &Cluster, offset: usize) -> Vec<&str> {
+        cluster.nodes_from(offset).map(|info| &**info.name()).collect()
     }
 
     #[test]

@@ -18,18 +18,19 @@ pub const GATED_MESSAGE: &str = "Scheduling is blocked due to non-empty scheduli
 /// A strategic merge patch of the pod's status that says it is not scheduled and why; `None`
 /// when its status says so already.
 pub fn not_scheduled(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Option<Value> {
-    let known = current(pod);
-    let said = known.is_some_and(|known| {
-        known.status == "False"
-            && known.reason.as_deref() == Some(reason)
-            && known.message.as_deref() == Some(message)
+    let existing = current(pod);
+    let is_current = existing.is_some_and(|existing| {
+        existing.status == "False"
+            && existing.reason.as_deref() == Some(reason)
+            && existing.message.as_deref() == Some(message)
     });
-    if said {
+    if is_current {
         return None;
     }
     // The time is that of the last change of `status`, not of its reason.
-    let since =
-        known.filter(|known| known.status == "False").and_then(|known| known.last_transition_time.clone());
+    let since = existing
+        .filter(|existing| existing.status == "False")
+        .and_then(|existing| existing.last_transition_time.clone());
     let mut condition = json!({
         "type": POD_SCHEDULED,
         "status": "False",

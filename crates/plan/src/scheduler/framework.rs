@@ -150,7 +150,7 @@ pub enum Action {
         node: String,
     },
     /// Replace a volume by one that refers to the pod's claim.
-    PromiseVolume {
+    PreBindVolume {
         /// Its name.
         name: String,
         /// The whole object, at the version that was decided on.
@@ -202,19 +202,19 @@ impl Rejection {
 /// What plugins remember within one cycle.
 #[derive(Default)]
 pub struct CycleState {
-    notes: Vec<(&'static str, Box<dyn Any + Send + Sync>)>,
+    entries: Vec<(&'static str, Box<dyn Any + Send + Sync>)>,
 }
 
 impl CycleState {
     /// Remembers a plugin's value; it replaces an earlier one.
     pub fn write<T: Any + Send + Sync>(&mut self, plugin: &'static str, value: T) {
-        self.notes.retain(|(name, _)| *name != plugin);
-        self.notes.push((plugin, Box::new(value)));
+        self.entries.retain(|(name, _)| *name != plugin);
+        self.entries.push((plugin, Box::new(value)));
     }
 
     /// The plugin's value, if it remembers one of this type.
     pub fn read<T: Any>(&self, plugin: &str) -> Option<&T> {
-        let (_, value) = self.notes.iter().find(|(name, _)| *name == plugin)?;
+        let (_, value) = self.entries.iter().find(|(name, _)| *name == plugin)?;
         value.downcast_ref()
     }
 }
@@ -294,7 +294,7 @@ pub enum ClusterEvent<'a> {
     /// A node changed in these respects, of which there is at least one.
     NodeUpdated(&'a NodeInfo, NodeChange),
     /// A pod got a node.
-    PodCame(&'a PodInfo),
+    PodAssigned(&'a PodInfo),
     /// A pod left its node, or takes less of it than before.
     PodLeft(&'a PodInfo),
     /// A claim (its namespace and name), a volume or a class came, changed or went.
@@ -306,7 +306,7 @@ impl ClusterEvent<'_> {
         match self {
             Self::NodeAdded(_) => EventMask::NODE_ADDED,
             Self::NodeUpdated(_, change) => change.0,
-            Self::PodCame(_) => EventMask::POD_CAME,
+            Self::PodAssigned(_) => EventMask::POD_ASSIGNED,
             Self::PodLeft(_) => EventMask::POD_LEFT,
             Self::StorageChanged(_) => EventMask::STORAGE,
         }
@@ -331,7 +331,7 @@ impl EventMask {
     /// A pod left its node.
     pub const POD_LEFT: Self = Self(16);
     /// A pod got a node.
-    pub const POD_CAME: Self = Self(32);
+    pub const POD_ASSIGNED: Self = Self(32);
     /// A claim, a volume or a class came, changed or went.
     pub const STORAGE: Self = Self(64);
 

@@ -61,8 +61,8 @@ impl NodeInfo {
 
     /// A label of the node.
     pub fn label(&self, key: &str) -> Option<&str> {
-        let of_object = || self.node()?.metadata.labels.as_ref()?.get(key).map(String::as_str);
-        self.topology_labels.get(key).or_else(of_object)
+        let from_object = || self.node()?.metadata.labels.as_ref()?.get(key).map(String::as_str);
+        self.topology_labels.get(key).or_else(from_object)
     }
 
     /// Its taints.
@@ -121,9 +121,9 @@ impl NodeInfo {
     }
 
     /// Whether one of its pods has a port that cannot be shared with `wanted`.
-    pub fn has_port_conflict(&self, wanted: &HostPort) -> bool {
-        let taken = self.ports.get(&(wanted.protocol.clone(), wanted.port));
-        taken.is_some_and(|ips| ips.iter().any(|ip| ips_conflict(ip, &wanted.ip)))
+    pub fn has_port_conflict(&self, requested: &HostPort) -> bool {
+        let taken = self.ports.get(&(requested.protocol.clone(), requested.port));
+        taken.is_some_and(|ips| ips.iter().any(|ip| ips_conflict(ip, &requested.ip)))
     }
 
     pub(super) fn set_node(&mut self, node: Option<Arc<Node>>) {

@@ -52,8 +52,8 @@ pub fn find(
         .cloned()
         .collect();
     let choices = candidates.into_iter().filter_map(|node| {
-        let (victims, broken) = victims(framework, cluster, pod, &node, budgets)?;
-        Some((cost(&victims, broken), Nomination { node, victims }))
+        let (victims, violations) = victims(framework, cluster, pod, &node, budgets)?;
+        Some((cost(&victims, violations), Nomination { node, victims }))
     });
     choices.min_by(|(one, _), (other, _)| one.cmp(other)).map(|(_, nomination)| nomination)
 }
@@ -70,11 +70,11 @@ fn is_waiting(cluster: &Cluster, pod: &PodInfo) -> bool {
 /// priorities, their number.
 type Cost = (usize, i32, i64, usize);
 
-fn cost(victims: &[Arc<PodInfo>], broken: usize) -> Cost {
+fn cost(victims: &[Arc<PodInfo>], violations: usize) -> Cost {
     let highest = victims.iter().map(|victim| victim.priority).max().unwrap_or(i32::MIN);
     // Priorities may be below zero: more victims must not cost less.
     let sum = victims.iter().map(|victim| i64::from(victim.priority) - i64::from(i32::MIN)).sum();
-    (broken, highest, sum, victims.len())
+    (violations, highest, sum, victims.len())
 }
 
 /// Who has to go from a node, and how many budgets that breaks; `None` if even all would not do.
@@ -86,44 +86,44 @@ fn victims(
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Option<(Vec<Arc<PodInfo>>, usize)> {
     // One that is only assumed to be there has no word of the API yet.
-    let is_less = |other: &&Arc<PodInfo>| other.priority < pod.priority && other.node_name().is_some();
-    let all: Vec<Arc<PodInfo>> = cluster.node(node)?.shared_pods().filter(is_less).cloned().collect();
-    let (ending, mut less): (Vec<_>, Vec<_>) =
+    let is_lower = |other: &&Arc<PodInfo>| other.priority < pod.priority && other.node_name().is_some();
+    let all: Vec<Arc<PodInfo>> = cluster.node(node)?.shared_pods().filter(is_lower).cloned().collect();
+    let (terminating, mut lower): (Vec<_>, Vec<_>) =
         all.iter().cloned().partition(|other| object::is_deleting(&other.pod.metadata));
     for other in &all {
         cluster.remove_pod(&other.uid);
     }
     let mut chosen = Vec::new();
-    let mut broken = 0;
-    let can = fits(framework, cluster, pod, node);
-    if can {
-        let breaking = breaking(&less, budgets);
+    let mut violations = 0;
+    let can_fit = fits(framework, cluster, pod, node);
+    if can_fit {
+        let violating = violating_pods(&lower, budgets);
         let started = |pod: &PodInfo| {
             pod.pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0)
         };
-        less.sort_by_key(|other| (!breaking.contains(&other.uid), Reverse(other.priority), started(other)));
-        for other in less {
+        lower.sort_by_key(|other| (!violating.contains(&other.uid), Reverse(other.priority), started(other)));
+        for other in lower {
             cluster.set_pod(Arc::clone(&other));
             if !fits(framework, cluster, pod, node) {
                 cluster.remove_pod(&other.uid);
-                broken += usize::from(breaking.contains(&other.uid));
+                violations += usize::from(violating.contains(&other.uid));
                 chosen.push(other);
             }
         }
     }
-    for other in chosen.iter().chain(&ending).chain(all.iter().filter(|_| !can)) {
+    for other in chosen.iter().chain(&terminating).chain(all.iter().filter(|_| !can_fit)) {
         cluster.set_pod(Arc::clone(other));
     }
-    can.then_some((chosen, broken))
+    can_fit.then_some((chosen, violations))
 }
 
 /// Those pods whose going would break a budget, if they went in this order.
-fn breaking(pods: &[Arc<PodInfo>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<super::pod_info::Uid> {
+fn violating_pods(pods: &[Arc<PodInfo>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<super::pod_info::Uid> {
     let allowed = |budget: &PodDisruptionBudget| {
         budget.status.as_ref().map_or(0, |status| status.disruptions_allowed.unwrap_or(0))
     };
     let mut left: Vec<i32> = budgets.iter().map(|budget| allowed(budget)).collect();
-    let mut breaking = Vec::new();
+    let mut violating = Vec::new();
     for pod in pods {
         let mut breaks = false;
         for (budget, left) in budgets.iter().zip(&mut left) {
@@ -136,10 +136,10 @@ fn breaking(pods: &[Arc<PodInfo>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<
             }
         }
         if breaks {
-            breaking.push(Arc::clone(&pod.uid));
+            violating.push(Arc::clone(&pod.uid));
         }
     }
-    breaking
+    violating
 }
 
 #[cfg(test)]

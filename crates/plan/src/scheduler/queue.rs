@@ -61,9 +61,9 @@ struct Entry {
     pod: Arc<PodInfo>,
     attempts: u32,
     /// When it was tried last.
-    tried: Duration,
+    attempted_at: Duration,
     rejected_by: Vec<&'static str>,
-    place: QueueState,
+    state: QueueState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,22 +105,22 @@ impl Queue {
         let uid = Arc::clone(&pod.uid);
         match self.entries.get_mut(&uid) {
             Some(entry) => {
-                let news = is_news(&entry.pod, &pod);
-                let place = entry.place;
+                let is_updated = is_relevant_update(&entry.pod, &pod);
+                let state = entry.state;
                 entry.pod = pod;
-                match (place, &gate) {
+                match (state, &gate) {
                     (QueueState::InFlight, _) => {}
                     (QueueState::Gated, None) => self.activate(framework, &uid, now),
                     (QueueState::Gated, Some(_)) => {}
                     (_, Some(_)) => self.move_to(&uid, QueueState::Gated),
-                    (QueueState::Unschedulable(..), None) if news => self.wake(framework, &uid, now),
-                    (QueueState::Active(..), None) if news => self.activate(framework, &uid, now),
+                    (QueueState::Unschedulable(..), None) if is_updated => self.requeue(framework, &uid, now),
+                    (QueueState::Active(..), None) if is_updated => self.activate(framework, &uid, now),
                     _ => {}
                 }
             }
             None => {
-                let place = QueueState::Gated;
-                let entry = Entry { pod, attempts: 0, tried: now, rejected_by: Vec::new(), place };
+                let state = QueueState::Gated;
+                let entry = Entry { pod, attempts: 0, attempted_at: now, rejected_by: Vec::new(), state };
                 self.entries.insert(Arc::clone(&uid), entry);
                 if gate.is_none() {
                     self.activate(framework, &uid, now);
@@ -133,7 +133,7 @@ impl Queue {
     /// Takes a pod out: it is gone, or has a node.
     pub fn remove(&mut self, uid: &str) {
         if let Some(entry) = self.entries.remove(uid) {
-            self.leave(entry.place);
+            self.leave(entry.state);
         }
     }
 
@@ -144,9 +144,9 @@ impl Queue {
         let next = self.active.pop_first().map(|(_, uid)| uid);
         let uid = next.or_else(|| self.backoff.pop_first().map(|(_, uid)| uid))?;
         let entry = self.entries.get_mut(&uid)?;
-        entry.place = QueueState::InFlight;
+        entry.state = QueueState::InFlight;
         entry.attempts = entry.attempts.saturating_add(1);
-        entry.tried = now;
+        entry.attempted_at = now;
         Some(Attempt { pod: Arc::clone(&entry.pod), number: entry.attempts })
     }
 
@@ -154,19 +154,19 @@ impl Queue {
     pub fn unschedulable(&mut self, uid: &str, rejected_by: Vec<&'static str>, now: Duration) {
         let Some((uid, entry)) = self.in_flight(uid) else { return };
         entry.rejected_by = rejected_by;
-        let place = QueueState::Unschedulable(now, self.next_serial());
-        self.move_to(&uid, place);
+        let state = QueueState::Unschedulable(now, self.next_serial());
+        self.move_to(&uid, state);
     }
 
     /// The try failed for a reason that is not the pod's: it is tried again after its pause.
     pub fn retry(&mut self, framework: &Framework, uid: &str, now: Duration) {
         let Some((uid, entry)) = self.in_flight(uid) else { return };
-        let due = entry.tried + pause(entry.attempts);
+        let due = entry.attempted_at + backoff_delay(entry.attempts);
         if due <= now {
             self.activate(framework, &uid, now);
         } else {
-            let place = QueueState::Paused(due, self.next_serial());
-            self.move_to(&uid, place);
+            let state = QueueState::Paused(due, self.next_serial());
+            self.move_to(&uid, state);
         }
     }
 
@@ -185,7 +185,7 @@ impl Queue {
             .cloned()
             .collect();
         for uid in &helped {
-            self.wake(framework, uid, now);
+            self.requeue(framework, uid, now);
         }
         helped.len()
     }
@@ -194,54 +194,54 @@ impl Queue {
     pub fn next_deadline(&self) -> Option<Duration> {
         let backoff = self.backoff.keys().next().map(|(due, _)| *due);
         let paused = self.paused.keys().next().map(|(due, _)| *due);
-        let forgotten = self.unschedulable.keys().next().map(|(since, _)| *since + UNSCHEDULABLE_MAX);
-        [backoff, paused, forgotten].into_iter().flatten().min()
+        let timeout = self.unschedulable.keys().next().map(|(since, _)| *since + UNSCHEDULABLE_MAX);
+        [backoff, paused, timeout].into_iter().flatten().min()
     }
 
     fn flush(&mut self, framework: &Framework, now: Duration) {
         while let Some(uid) = first_due(&self.backoff, now).or_else(|| first_due(&self.paused, now)) {
             self.activate(framework, &uid, now);
         }
-        let forgotten = now.checked_sub(UNSCHEDULABLE_MAX);
-        while let Some(uid) = forgotten.and_then(|since| first_due(&self.unschedulable, since)) {
-            self.wake(framework, &uid, now);
+        let timeout = now.checked_sub(UNSCHEDULABLE_MAX);
+        while let Some(uid) = timeout.and_then(|since| first_due(&self.unschedulable, since)) {
+            self.requeue(framework, &uid, now);
         }
     }
 
     /// Active, or to the end of its pause first.
-    fn wake(&mut self, framework: &Framework, uid: &Uid, now: Duration) {
+    fn requeue(&mut self, framework: &Framework, uid: &Uid, now: Duration) {
         let Some(entry) = self.entries.get(uid) else { return };
-        let due = entry.tried + pause(entry.attempts);
+        let due = entry.attempted_at + backoff_delay(entry.attempts);
         if entry.attempts == 0 || due <= now {
             self.activate(framework, uid, now);
         } else {
-            let place = QueueState::Backoff(due, self.next_serial());
-            self.move_to(uid, place);
+            let state = QueueState::Backoff(due, self.next_serial());
+            self.move_to(uid, state);
         }
     }
 
     fn activate(&mut self, framework: &Framework, uid: &Uid, now: Duration) {
         let Some(entry) = self.entries.get(uid) else { return };
         // A pod that is active already keeps its turn.
-        let since = match entry.place {
+        let since = match entry.state {
             QueueState::Active((_, since), _) => since,
             _ => now,
         };
         let rank = framework.rank(&entry.pod, since);
-        let place = QueueState::Active(rank, self.next_serial());
-        self.move_to(uid, place);
+        let state = QueueState::Active(rank, self.next_serial());
+        self.move_to(uid, state);
     }
 
     fn in_flight(&mut self, uid: &str) -> Option<(Uid, &mut Entry)> {
-        let entry = self.entries.get_mut(uid).filter(|entry| entry.place == QueueState::InFlight)?;
+        let entry = self.entries.get_mut(uid).filter(|entry| entry.state == QueueState::InFlight)?;
         Some((Arc::clone(&entry.pod.uid), entry))
     }
 
-    fn move_to(&mut self, uid: &Uid, place: QueueState) {
+    fn move_to(&mut self, uid: &Uid, state: QueueState) {
         let Some(entry) = self.entries.get_mut(uid) else { return };
-        let left = std::mem::replace(&mut entry.place, place);
+        let left = std::mem::replace(&mut entry.state, state);
         self.leave(left);
-        match place {
+        match state {
             QueueState::Active(rank, serial) => {
                 self.active.insert((rank, serial), Arc::clone(uid));
             }
@@ -258,8 +258,8 @@ impl Queue {
         }
     }
 
-    fn leave(&mut self, place: QueueState) {
-        match place {
+    fn leave(&mut self, state: QueueState) {
+        match state {
             QueueState::Active(rank, serial) => self.active.remove(&(rank, serial)),
             QueueState::Backoff(due, serial) => self.backoff.remove(&(due, serial)),
             QueueState::Paused(due, serial) => self.paused.remove(&(due, serial)),
@@ -280,12 +280,12 @@ fn first_due(waiting: &BTreeMap<(Duration, u64), Uid>, now: Duration) -> Option<
     (due <= now).then(|| Arc::clone(uid))
 }
 
-fn pause(attempts: u32) -> Duration {
+fn backoff_delay(attempts: u32) -> Duration {
     let doublings = attempts.saturating_sub(1).min(16);
     (BACKOFF_MIN * (1 << doublings)).min(BACKOFF_MAX)
 }
 
-fn is_news(old: &PodInfo, new: &PodInfo) -> bool {
+fn is_relevant_update(old: &PodInfo, new: &PodInfo) -> bool {
     old.pod.spec != new.pod.spec || old.pod.metadata.labels != new.pod.metadata.labels
 }
 
@@ -365,9 +365,9 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_a_limit() {
-        let pauses: Vec<u64> = (1..=6).map(|attempts| pause(attempts).as_secs()).collect();
+        let pauses: Vec<u64> = (1..=6).map(|attempts| backoff_delay(attempts).as_secs()).collect();
         assert_eq!(pauses, [1, 2, 4, 8, 10, 10]);
-        assert_eq!(pause(u32::MAX), BACKOFF_MAX);
+        assert_eq!(backoff_delay(u32::MAX), BACKOFF_MAX);
         let mut bench = Bench::new();
         bench.put(MakePod::new("p"), 0);
         bench.pop(0).unwrap();

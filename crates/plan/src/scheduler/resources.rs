@@ -70,8 +70,8 @@ impl Resources {
         self.memory = self.memory.max(other.memory);
         self.ephemeral_storage = self.ephemeral_storage.max(other.ephemeral_storage);
         for (name, amount) in &other.scalar {
-            let most = self.scalar.entry(name.clone()).or_default();
-            *most = (*most).max(*amount);
+            let peak = self.scalar.entry(name.clone()).or_default();
+            *peak = (*peak).max(*amount);
         }
     }
 
@@ -103,11 +103,11 @@ pub fn pod_usage(spec: &PodSpec) -> Resources {
     total(spec, &|container: &Container| {
         let mut usage = container_requests(container);
         let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-        let asks = |name| requests.is_some_and(|list| list.contains_key(name));
-        if !asks("cpu") {
+        let has_request = |name| requests.is_some_and(|list| list.contains_key(name));
+        if !has_request("cpu") {
             usage.milli_cpu = MILLI_CPU_DEFAULT;
         }
-        if !asks("memory") {
+        if !has_request("memory") {
             usage.memory = MEMORY_BYTES_DEFAULT;
         }
         usage
@@ -119,26 +119,26 @@ pub fn allocatable_pods(list: &List) -> i64 {
     list.get("pods").map_or(0, |quantity| amount("pods", quantity))
 }
 
-fn total(spec: &PodSpec, of: &dyn Fn(&Container) -> Resources) -> Resources {
+fn total(spec: &PodSpec, requests_of: &dyn Fn(&Container) -> Resources) -> Resources {
     let mut sum = Resources::default();
     for container in &spec.containers {
-        sum.add(&of(container));
+        sum.add(&requests_of(container));
     }
     let mut sidecars = Resources::default();
-    let mut most = Resources::default();
+    let mut peak = Resources::default();
     for container in spec.init_containers.iter().flatten() {
-        let requests = of(container);
+        let requests = requests_of(container);
         if container.restart_policy.as_deref() == Some("Always") {
             sum.add(&requests);
             sidecars.add(&requests);
-            most.raise_to(&sidecars);
+            peak.raise_to(&sidecars);
         } else {
             let mut while_it_runs = sidecars.clone();
             while_it_runs.add(&requests);
-            most.raise_to(&while_it_runs);
+            peak.raise_to(&while_it_runs);
         }
     }
-    sum.raise_to(&most);
+    sum.raise_to(&peak);
     let pod_level = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     for (name, quantity) in pod_level.into_iter().flatten() {
         sum.set(name, amount(name, quantity));

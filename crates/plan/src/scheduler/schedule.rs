@@ -12,9 +12,9 @@ use super::node_info::NodeInfo;
 use super::pod_info::PodInfo;
 
 /// Among so many nodes all that can run the pod are compared.
-const COMPARED_NODES_MIN: usize = 100;
+const FEASIBLE_NODES_MIN: usize = 100;
 /// The least share of a large cluster that is compared for a pod with preferences, in percent.
-const COMPARED_PERCENT_MIN: usize = 5;
+const FEASIBLE_PERCENT_MIN: usize = 5;
 /// The share begins at 50% and falls by one for each so many nodes.
 const NODES_PER_PERCENT: usize = 125;
 
@@ -62,7 +62,7 @@ pub fn schedule(
     framework: &Framework,
     cluster: &Cluster,
     pod: &PodInfo,
-    turn: &mut usize,
+    next_start: &mut usize,
     tie: u64,
 ) -> Result<Placement, Failure> {
     if cluster.is_empty() {
@@ -70,14 +70,14 @@ pub fn schedule(
     }
     let mut cycle = Cycle { framework, cluster, pod, state: CycleState::default(), skipped: 0 };
     let found = match cycle.pre_filter() {
-        Ok(only) => cycle.filter(only.as_deref(), turn),
+        Ok(only) => cycle.filter(only.as_deref(), next_start),
         Err(rejection) => return Err(cycle.failure(Some(rejection), Vec::new())),
     };
     let feasible = found.feasible.len();
     let node = match found.feasible.as_slice() {
         [] => return Err(cycle.failure(None, found.rejections)),
         [only] => Arc::clone(only.name()),
-        several => cycle.best(several, tie),
+        several => cycle.select_node(several, tie),
     };
     let evaluated = feasible + found.rejections.len();
     Ok(Placement { node, state: cycle.state, evaluated, feasible })
@@ -132,7 +132,7 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    fn filter(&self, only: Option<&[Arc<str>]>, turn: &mut usize) -> FeasibleNodes<'a> {
+    fn filter(&self, only: Option<&[Arc<str>]>, next_start: &mut usize) -> FeasibleNodes<'a> {
         // The room that others have left for it comes first.
         if let Some(node) = self.cluster.nominated_node(&self.pod.uid)
             && only.is_none_or(|names| names.contains(node))
@@ -144,47 +144,48 @@ impl<'a> Cycle<'a> {
         }
         match only {
             Some(names) => self.filter_named(names),
-            None => self.filter_all(turn),
+            None => self.filter_all(next_start),
         }
     }
 
     fn filter_named(&self, names: &[Arc<str>]) -> FeasibleNodes<'a> {
         let mut found = FeasibleNodes::default();
         for node in names.iter().filter_map(|name| self.cluster.node(name)) {
-            self.ask(node, &mut found);
+            self.evaluate(node, &mut found);
         }
         found
     }
 
-    fn filter_all(&self, turn: &mut usize) -> FeasibleNodes<'a> {
+    fn filter_all(&self, next_start: &mut usize) -> FeasibleNodes<'a> {
         // Without preferences a pod looks for little but room, and a hundred nodes show enough of that.
         let mut has_preferences = self.pod.has_preferences();
         let mut found = FeasibleNodes::default();
-        let mut looked_at = 0;
-        for node in self.cluster.nodes_from(*turn) {
-            self.ask(node, &mut found);
-            looked_at += 1;
+        let mut evaluated = 0;
+        for node in self.cluster.nodes_from(*next_start) {
+            self.evaluate(node, &mut found);
+            evaluated += 1;
             has_preferences |= node.taints().iter().any(|taint| taint.effect == "PreferNoSchedule");
             let enough =
-                if has_preferences { compared_nodes(self.cluster.len()) } else { COMPARED_NODES_MIN };
+                if has_preferences { feasible_nodes_to_find(self.cluster.len()) } else { FEASIBLE_NODES_MIN };
             if found.feasible.len() >= enough {
                 break;
             }
         }
-        *turn = turn.wrapping_add(looked_at);
+        *next_start = next_start.wrapping_add(evaluated);
         found
     }
 
-    fn ask(&self, node: &'a NodeInfo, found: &mut FeasibleNodes<'a>) {
+    fn evaluate(&self, node: &'a NodeInfo, found: &mut FeasibleNodes<'a>) {
         let full = self.cluster.with_nominated(node, self.pod);
-        let verdict = full.as_ref().map_or(Ok(()), |full| self.judge(full)).and_then(|()| self.judge(node));
+        let verdict =
+            full.as_ref().map_or(Ok(()), |full| self.run_filters(full)).and_then(|()| self.run_filters(node));
         match verdict {
             Ok(()) => found.feasible.push(node),
             Err(rejection) => found.rejections.push((Arc::clone(node.name()), rejection)),
         }
     }
 
-    fn judge(&self, node: &NodeInfo) -> Result<(), Rejection> {
+    fn run_filters(&self, node: &NodeInfo) -> Result<(), Rejection> {
         let filters = self.framework.points.filter.iter().enumerate();
         filters
             .filter(|(at, _)| *at >= 64 || self.skipped & (1_u64 << *at) == 0)
@@ -192,7 +193,7 @@ impl<'a> Cycle<'a> {
     }
 
     /// The node with the best score; among equals one with the fewest pods.
-    fn best(&mut self, nodes: &[&'a NodeInfo], tie: u64) -> Arc<str> {
+    fn select_node(&mut self, nodes: &[&'a NodeInfo], tie: u64) -> Arc<str> {
         let mut totals = vec![0_i64; nodes.len()];
         let skipped = self.pre_score(nodes);
         for (plugin, weight) in &self.framework.points.score {
@@ -227,21 +228,21 @@ impl<'a> Cycle<'a> {
         if pre_filter.is_none() && rejections.len() < self.cluster.len() {
             self.reject_unnamed(&mut rejections);
         }
-        let said = self.framework.points.post_filter.iter();
-        let said = said.map(|plugin| plugin.post_filter(self.pod, self.cluster, &rejections));
+        let messages = self.framework.points.post_filter.iter();
+        let messages = messages.map(|plugin| plugin.post_filter(self.pod, self.cluster, &rejections));
         let post_filter = if pre_filter.is_some() {
             NOT_PREPARED.to_owned()
         } else {
-            said.filter(|text| !text.is_empty()).collect::<Vec<_>>().join(", ")
+            messages.filter(|text| !text.is_empty()).collect::<Vec<_>>().join(", ")
         };
         Failure::Unfit(FitError { nodes: self.cluster.len(), pre_filter, rejections, post_filter })
     }
 
     /// The nodes that no plugin was asked about, because others were named.
     fn reject_unnamed(&self, rejections: &mut Vec<(Arc<str>, Rejection)>) {
-        let asked: std::collections::HashSet<Arc<str>> =
+        let evaluated: std::collections::HashSet<Arc<str>> =
             rejections.iter().map(|(name, _)| Arc::clone(name)).collect();
-        for node in self.cluster.nodes_from(0).filter(|node| !asked.contains(node.name())) {
+        for node in self.cluster.nodes_from(0).filter(|node| !evaluated.contains(node.name())) {
             let reason = "node(s) didn't satisfy plugin(s) [NodeAffinity]";
             let rejection = Rejection::unresolvable("NodeAffinity", reason);
             rejections.push((Arc::clone(node.name()), rejection));
@@ -253,8 +254,8 @@ impl Failure {
     /// The plugins that a change must please.
     pub fn rejected_by(&self) -> Vec<&'static str> {
         let Self::Unfit(unfit) = self else { return Vec::new() };
-        let of_nodes = unfit.rejections.iter().map(|(_, rejection)| rejection.plugin);
-        let mut names: Vec<_> = unfit.pre_filter.iter().map(|one| one.plugin).chain(of_nodes).collect();
+        let per_node = unfit.rejections.iter().map(|(_, rejection)| rejection.plugin);
+        let mut names: Vec<_> = unfit.pre_filter.iter().map(|one| one.plugin).chain(per_node).collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -300,12 +301,12 @@ pub(super) fn histogram(reasons: &BTreeMap<&str, usize>) -> String {
 }
 
 /// How many nodes that can run a pod are enough for a good choice.
-fn compared_nodes(all: usize) -> usize {
-    if all < COMPARED_NODES_MIN {
+fn feasible_nodes_to_find(all: usize) -> usize {
+    if all < FEASIBLE_NODES_MIN {
         return all;
     }
-    let percent = 50_usize.saturating_sub(all / NODES_PER_PERCENT).max(COMPARED_PERCENT_MIN);
-    (all.saturating_mul(percent) / 100).max(COMPARED_NODES_MIN)
+    let percent = 50_usize.saturating_sub(all / NODES_PER_PERCENT).max(FEASIBLE_PERCENT_MIN);
+    (all.saturating_mul(percent) / 100).max(FEASIBLE_NODES_MIN)
 }
 
 #[cfg(test)]
@@ -396,15 +397,15 @@ mod tests {
 
     #[test]
     fn large_clusters_are_sampled_in_turn() {
-        assert_eq!(compared_nodes(50), 50);
-        assert_eq!(compared_nodes(1000), 420);
-        assert_eq!(compared_nodes(100_000), 5000);
+        assert_eq!(feasible_nodes_to_find(50), 50);
+        assert_eq!(feasible_nodes_to_find(1000), 420);
+        assert_eq!(feasible_nodes_to_find(100_000), 5000);
         let nodes: Vec<MakeNode> = (0..300).map(|at| small(&format!("n{at}"))).collect();
         let (framework, cluster) = (Framework::new(ALL), cluster(&nodes));
-        let mut turn = 0;
+        let mut next_start = 0;
         let pod = MakePod::new("p").info();
-        let placement = schedule(&framework, &cluster, &pod, &mut turn, 0).ok().unwrap();
-        assert_eq!((placement.evaluated, turn), (100, 100));
+        let placement = schedule(&framework, &cluster, &pod, &mut next_start, 0).ok().unwrap();
+        assert_eq!((placement.evaluated, next_start), (100, 100));
     }
 
     #[test]

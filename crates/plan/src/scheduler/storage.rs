@@ -20,7 +20,7 @@ pub struct Storage {
     volumes: BTreeMap<String, Arc<PersistentVolume>>,
     classes: HashMap<String, Arc<StorageClass>>,
     /// Volumes that pods have which are being bound.
-    promised: HashMap<String, Uid>,
+    assumed: HashMap<String, Uid>,
 }
 
 impl Storage {
@@ -44,7 +44,7 @@ impl Storage {
 
     /// The volumes that no pod has been promised just now.
     pub fn free_volumes(&self) -> impl Iterator<Item = &Arc<PersistentVolume>> {
-        self.volumes.iter().filter(|(name, _)| !self.promised.contains_key(*name)).map(|(_, volume)| volume)
+        self.volumes.iter().filter(|(name, _)| !self.assumed.contains_key(*name)).map(|(_, volume)| volume)
     }
 
     /// Bytes of each node's disk that local volumes have.
@@ -87,14 +87,14 @@ impl Storage {
     /// Notes what the binding of a pod is about to promise.
     pub fn assume_bindings(&mut self, pod: &Uid, actions: &[Action]) {
         for action in actions {
-            if let Action::PromiseVolume { name, .. } = action {
-                self.promised.insert(name.clone(), Arc::clone(pod));
+            if let Action::PreBindVolume { name, .. } = action {
+                self.assumed.insert(name.clone(), Arc::clone(pod));
             }
         }
     }
 
     /// The binding of a pod has ended: what it promised is in the API, or nowhere.
     pub fn forget_assumed(&mut self, pod: &Uid) {
-        self.promised.retain(|_, owner| owner != pod);
+        self.assumed.retain(|_, owner| owner != pod);
     }
 }

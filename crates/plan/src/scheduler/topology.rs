@@ -79,13 +79,13 @@ pub struct AntiAffinity {
 /// The answers that are kept, the most recently used first, and the anti-affinity of all pods.
 #[derive(Debug, Default)]
 pub(super) struct Topology {
-    answers: VecDeque<(Query, Arc<DomainCounts>)>,
+    cache: VecDeque<(Query, Arc<DomainCounts>)>,
     anti_affinities: Vec<AntiAffinity>,
 }
 
 impl PodSelector {
     /// What a term of `owner` selects. Without namespaces it is about the owner's own.
-    pub fn of_term(term: &PodAffinityTerm, owner: &PodInfo) -> Self {
+    pub fn from_term(term: &PodAffinityTerm, owner: &PodInfo) -> Self {
         let mut namespaces = term.namespaces.clone().unwrap_or_default();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.push(owner.namespace().to_owned());
@@ -170,7 +170,7 @@ impl DomainCounts {
     }
 
     /// The fewest pods in a domain of the eligible nodes. What is missing to `domains_min` counts as empty.
-    pub fn least(&self, domains_min: usize) -> usize {
+    pub fn min_count(&self, domains_min: usize) -> usize {
         if self.pods.len() < self.domains.max(domains_min) {
             return 0;
         }
@@ -202,13 +202,13 @@ impl Topology {
         nodes: impl Iterator<Item = &'a NodeInfo>,
         namespaces: &Namespaces,
     ) -> Arc<DomainCounts> {
-        let kept = self.answers.iter().position(|(known, _)| *known == query);
-        let counts = match kept.and_then(|at| self.answers.remove(at)) {
+        let cached = self.cache.iter().position(|(known, _)| *known == query);
+        let counts = match cached.and_then(|at| self.cache.remove(at)) {
             Some((_, counts)) => counts,
             None => Arc::new(query.count(nodes, namespaces)),
         };
-        self.answers.truncate(QUERIES_MAX - 1);
-        self.answers.push_front((query, Arc::clone(&counts)));
+        self.cache.truncate(QUERIES_MAX - 1);
+        self.cache.push_front((query, Arc::clone(&counts)));
         counts
     }
 
@@ -218,19 +218,19 @@ impl Topology {
 
     /// Drops the kept answers: labels or taints of nodes, or labels of namespaces, have changed.
     pub(super) fn invalidate(&mut self) {
-        self.answers.clear();
+        self.cache.clear();
     }
 
     /// A pod has come to a node (1) or left it (-1).
     pub(super) fn update(&mut self, pod: &PodInfo, node: &NodeInfo, change: isize, namespaces: &Namespaces) {
-        for (query, counts) in self.answers.iter_mut().filter(|(query, _)| query.matches(pod, namespaces)) {
+        for (query, counts) in self.cache.iter_mut().filter(|(query, _)| query.matches(pod, namespaces)) {
             if let Some(domain) = query.domain(node) {
                 Arc::make_mut(counts).add(domain, change);
             }
         }
         for term in pod.anti_affinity() {
             let Some(domain) = node.label(&term.topology_key) else { continue };
-            let (selector, all) = (PodSelector::of_term(term, pod), &mut self.anti_affinities);
+            let (selector, all) = (PodSelector::from_term(term, pod), &mut self.anti_affinities);
             let known =
                 all.iter().position(|it| it.selector == selector && it.topology_key == term.topology_key);
             let at = known.unwrap_or_else(|| {
@@ -303,7 +303,7 @@ mod tests {
             });
             for query in queries() {
                 let fresh = query.count(cluster.nodes_from(0), &Namespaces::new());
-                fullest = fullest.max(fresh.least(1));
+                fullest = fullest.max(fresh.min_count(1));
                 assert_eq!(*cluster.count_pods(query), fresh, "step {step}");
             }
             let mut owners = DomainCounts::default();
@@ -314,8 +314,8 @@ mod tests {
             let any = PodInfo::new(Arc::new(
                 serde_json::from_value(json!({"metadata": {"namespace": "default"}})).unwrap(),
             ));
-            let kept = cluster.anti_affinity_counts(&any).pop().map(|(_, counts)| (*counts).clone());
-            assert_eq!(kept.unwrap_or_default(), owners, "step {step}");
+            let cached = cluster.anti_affinity_counts(&any).pop().map(|(_, counts)| (*counts).clone());
+            assert_eq!(cached.unwrap_or_default(), owners, "step {step}");
         }
         assert!(fullest > 1, "the changes never filled every domain");
     }

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
 
 use crate::object;
-use crate::services::{Protocol, number, protocol};
+use crate::services::{Protocol, port_number, protocol};
 
 /// The `loadBalancerClass` that means the same as none.
 pub const CLASS: &str = "coracle.dev/load-balancer";
@@ -50,7 +50,7 @@ impl LoadBalancer {
             node_addresses: addresses(NODE_ADDRESS),
             virtual_addresses: addresses(VIRTUAL_ADDRESS),
             ports: ports
-                .filter_map(|port| Some((protocol(Some(&port.protocol))?, number(port.port)?)))
+                .filter_map(|port| Some((protocol(Some(&port.protocol))?, port_number(port.port)?)))
                 .collect(),
             source_ranges: source_ranges(service)?,
         })

@@ -10,27 +10,27 @@ use super::{BIND_COMPLETED, SELECTED_NODE};
 use crate::object::{annotation, name, uid};
 
 /// Names the class of claims and volumes as before there was a field.
-const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+const CLASS_BETA: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The claim's class; empty for none.
 #[must_use]
 pub fn class_of(claim: &PersistentVolumeClaim) -> &str {
     let field = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
-    annotation(&claim.metadata, OLD_CLASS).or(field).unwrap_or_default()
+    annotation(&claim.metadata, CLASS_BETA).or(field).unwrap_or_default()
 }
 
 /// Whether the claim has said of its class that there is none, or which.
 #[must_use]
-pub fn has_chosen_class(claim: &PersistentVolumeClaim) -> bool {
+pub fn has_explicit_class(claim: &PersistentVolumeClaim) -> bool {
     let field = claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_some());
-    field || annotation(&claim.metadata, OLD_CLASS).is_some()
+    field || annotation(&claim.metadata, CLASS_BETA).is_some()
 }
 
 /// The volume's class; empty for none.
 #[must_use]
 pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     let field = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
-    annotation(&volume.metadata, OLD_CLASS).or(field).unwrap_or_default()
+    annotation(&volume.metadata, CLASS_BETA).or(field).unwrap_or_default()
 }
 
 /// The volume that the claim names; empty for none.
@@ -66,7 +66,7 @@ pub fn requested_bytes(claim: &PersistentVolumeClaim) -> i128 {
 
 /// How many bytes the claim has been told that it has.
 #[must_use]
-pub fn has_bytes(claim: &PersistentVolumeClaim) -> i128 {
+pub fn status_bytes(claim: &PersistentVolumeClaim) -> i128 {
     bytes(claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage")))
 }
 
@@ -84,7 +84,7 @@ pub fn mode(mode: Option<&str>) -> &str {
 
 /// Whether volumes of the class wait for a pod, so that they are where it can run.
 #[must_use]
-pub fn waits_for_pod(class: &StorageClass) -> bool {
+pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
@@ -105,7 +105,7 @@ pub fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
 
 /// Whether a volume's reference means this claim: the same name, and the same uid if it has one.
 #[must_use]
-pub fn is_meant(reference: &ObjectReference, claim: &ObjectMeta) -> bool {
+pub fn refers_to(reference: &ObjectReference, claim: &ObjectMeta) -> bool {
     reference.name == claim.name
         && reference.namespace == claim.namespace
         && reference.uid.as_deref().filter(|uid| !uid.is_empty()).is_none_or(|known| known == uid(claim))
@@ -113,16 +113,16 @@ pub fn is_meant(reference: &ObjectReference, claim: &ObjectMeta) -> bool {
 
 /// The name of the claim that a pod's volume is, if it is one.
 #[must_use]
-pub fn of_pod_volume(pod: &Pod, volume: &Volume) -> Option<String> {
+pub fn volume_claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     let named = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
     let own = || format!("{}-{}", name(&pod.metadata), volume.name);
     named.or_else(|| volume.ephemeral.is_some().then(own))
 }
 
 /// Names of the claims that a pod's volumes are.
-pub fn of_pod(pod: &Pod) -> impl Iterator<Item = String> {
+pub fn pod_claim_names(pod: &Pod) -> impl Iterator<Item = String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.filter_map(|volume| of_pod_volume(pod, volume))
+    volumes.filter_map(|volume| volume_claim_name(pod, volume))
 }
 
 fn bytes(quantity: Option<&WireQuantity>) -> i128 {

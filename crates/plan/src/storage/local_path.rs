@@ -29,19 +29,19 @@ pub const FINALIZER: &str = "storage.coracle.dev/local-path";
 
 /// Why a volume cannot be made for a claim on a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum ProvisionError {
     /// The node does not offer it.
     #[error("node {0:?} keeps no local volumes")]
     NotOffered(String),
     /// The node's disk is promised to others.
-    #[error("node {node:?} has {free} of its disk left for volumes, and {wanted} were asked for")]
-    NoRoom {
+    #[error("node {node:?} has {free} of its disk left for volumes, and {requested} were asked for")]
+    NoSpace {
         /// The node.
         node: String,
         /// Bytes, as a quantity.
         free: String,
         /// Bytes, as a quantity.
-        wanted: String,
+        requested: String,
     },
     /// Only one node can have it.
     #[error("a directory of one node can only be {}", ACCESS_MODES.join(" or "))]
@@ -86,9 +86,9 @@ pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
 /// Bytes of a node's disk that no volume was promised.
 pub fn free_bytes<'a>(node: &Node, volumes: impl IntoIterator<Item = &'a PersistentVolume>) -> i128 {
     let own = name(&node.metadata);
-    let promised: i128 =
+    let reserved: i128 =
         volumes.into_iter().filter(|one| node_of(one) == Some(own)).map(capacity_bytes).sum();
-    disk_bytes(node) - promised
+    disk_bytes(node) - reserved
 }
 
 /// Bytes of a node's disk.
@@ -126,48 +126,52 @@ const PROTECTION: &str = "kubernetes.io/pv-protection";
 ///
 /// # Errors
 /// [`Refusal::AccessMode`], [`Refusal::BlockDevice`] or [`Refusal::DataSource`].
-pub fn check(claim: &PersistentVolumeClaim) -> Result<(), Refusal> {
+pub fn check(claim: &PersistentVolumeClaim) -> Result<(), ProvisionError> {
     let Some(spec) = &claim.spec else { return Ok(()) };
     if spec.access_modes.iter().flatten().any(|mode| !ACCESS_MODES.contains(&mode.as_str())) {
-        return Err(Refusal::AccessMode);
+        return Err(ProvisionError::AccessMode);
     }
     if spec.volume_mode.as_deref() == Some("Block") {
-        return Err(Refusal::BlockDevice);
+        return Err(ProvisionError::BlockDevice);
     }
     if spec.data_source.is_some() || spec.data_source_ref.is_some() {
-        return Err(Refusal::DataSource);
+        return Err(ProvisionError::DataSource);
     }
     Ok(())
 }
 
 /// Whether a node's disk has so much left for volumes.
-fn room<'a>(
+fn check_space<'a>(
     node: &Node,
     volumes: impl IntoIterator<Item = &'a PersistentVolume>,
-    wanted: i128,
-) -> Result<(), Refusal> {
+    requested: i128,
+) -> Result<(), ProvisionError> {
     let free = free_bytes(node, volumes);
-    if wanted <= free {
+    if requested <= free {
         return Ok(());
     }
     let text = |bytes: i128| format!("{}Mi", bytes.max(0) >> 20);
-    Err(Refusal::NoRoom { node: name(&node.metadata).to_owned(), free: text(free), wanted: text(wanted) })
+    Err(ProvisionError::NoSpace {
+        node: name(&node.metadata).to_owned(),
+        free: text(free),
+        requested: text(requested),
+    })
 }
 
 /// Whether a volume can have so many bytes more.
 ///
 /// # Errors
 /// [`Refusal::NotOffered`] if its node is gone, and [`Refusal::NoRoom`].
-pub fn room_on_node(
+pub fn check_expansion(
     volume: &PersistentVolume,
     nodes: &[Arc<Node>],
     volumes: &[Arc<PersistentVolume>],
-    more: i128,
-) -> Result<(), Refusal> {
-    let on = node_of(volume).unwrap_or_default();
-    let node = nodes.iter().find(|node| name(&node.metadata) == on);
-    let node = node.ok_or_else(|| Refusal::NotOffered(on.to_owned()))?;
-    room(node, volumes.iter().map(|volume| &**volume), more)
+    extra_bytes: i128,
+) -> Result<(), ProvisionError> {
+    let node_name = node_of(volume).unwrap_or_default();
+    let node = nodes.iter().find(|node| name(&node.metadata) == node_name);
+    let node = node.ok_or_else(|| ProvisionError::NotOffered(node_name.to_owned()))?;
+    check_space(node, volumes.iter().map(|volume| &**volume), extra_bytes)
 }
 
 /// The volume for a claim on a node; `volumes` are all there are.
@@ -179,21 +183,21 @@ pub fn provision<'a>(
     class: &StorageClass,
     node: &Node,
     volumes: impl IntoIterator<Item = &'a PersistentVolume>,
-) -> Result<PersistentVolume, Refusal> {
+) -> Result<PersistentVolume, ProvisionError> {
     check(claim)?;
-    let on = name(&node.metadata);
-    let directory = directory(node).ok_or_else(|| Refusal::NotOffered(on.to_owned()))?;
-    room(node, volumes, requested_bytes(claim))?;
+    let node_name = name(&node.metadata);
+    let directory = directory(node).ok_or_else(|| ProvisionError::NotOffered(node_name.to_owned()))?;
+    check_space(node, volumes, requested_bytes(claim))?;
     let volume = format!("pvc-{}", uid(&claim.metadata));
     let spec = claim.spec.as_ref();
     let hostname = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME));
     let rule: Value = json!({
-        "key": HOSTNAME, "operator": "In", "values": [hostname.map_or(on, String::as_str)],
+        "key": HOSTNAME, "operator": "In", "values": [hostname.map_or(node_name, String::as_str)],
     });
-    let made = json!({
+    let object = json!({
         "metadata": {
             "name": volume,
-            "labels": { NODE: on },
+            "labels": { NODE: node_name },
             "annotations": { PROVISIONED_BY: PROVISIONER, BOUND_BY_CONTROLLER: "yes" },
             "finalizers": [FINALIZER],
         },
@@ -209,7 +213,7 @@ pub fn provision<'a>(
         },
     });
     // All of it is of the types that the fields have.
-    Ok(serde_json::from_value(made).unwrap_or_default())
+    Ok(serde_json::from_value(object).unwrap_or_default())
 }
 
 /// What tells nodes apart for volumes.
@@ -270,11 +274,11 @@ mod tests {
         let rows = [
             (json!({}), Ok(())),
             (json!({"accessModes": ["ReadWriteOncePod"]}), Ok(())),
-            (json!({"accessModes": ["ReadWriteMany"]}), Err(Refusal::AccessMode)),
-            (json!({"volumeMode": "Block"}), Err(Refusal::BlockDevice)),
+            (json!({"accessModes": ["ReadWriteMany"]}), Err(ProvisionError::AccessMode)),
+            (json!({"volumeMode": "Block"}), Err(ProvisionError::BlockDevice)),
             (
                 json!({"dataSourceRef": {"kind": "PersistentVolumeClaim", "name": "x"}}),
-                Err(Refusal::DataSource),
+                Err(ProvisionError::DataSource),
             ),
         ];
         for (spec, expected) in rows {
@@ -282,6 +286,6 @@ mod tests {
         }
         let bare = MakeNode::new("m").arc();
         let refused = provision(&claim("c", json!({})), &class(true), &bare, []).unwrap_err();
-        assert_eq!(refused, Refusal::NotOffered("m".into()));
+        assert_eq!(refused, ProvisionError::NotOffered("m".into()));
     }
 }

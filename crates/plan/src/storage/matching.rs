@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
 use super::BOUND_BY_CONTROLLER;
-use super::claim::{capacity_bytes, class_of, class_of_volume, is_meant, mode, reference, requested_bytes};
+use super::claim::{capacity_bytes, class_of, class_of_volume, mode, reference, refers_to, requested_bytes};
 use crate::node_selector::matches_any;
 use crate::object;
 
@@ -41,8 +41,8 @@ pub fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result
         return Err(Mismatch::VolumeMode);
     }
     let offered = have.and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
-    let mut wanted = want.iter().flat_map(|spec| spec.access_modes.iter().flatten());
-    if !wanted.all(|one| offered.contains(one)) {
+    let mut requested = want.iter().flat_map(|spec| spec.access_modes.iter().flatten());
+    if !requested.all(|one| offered.contains(one)) {
         return Err(Mismatch::AccessMode);
     }
     Ok(())
@@ -58,9 +58,9 @@ pub fn is_reachable(volume: &PersistentVolume, node: &Node) -> bool {
 
 /// Whether somebody has said that the volume is for this claim.
 #[must_use]
-pub fn is_promised(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+pub fn is_prebound(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-    reference.is_some_and(|reference| is_meant(reference, &claim.metadata))
+    reference.is_some_and(|reference| refers_to(reference, &claim.metadata))
 }
 
 /// The volume with its promise to a claim.
@@ -91,20 +91,20 @@ pub fn is_candidate(volume: &PersistentVolume, claim: &PersistentVolumeClaim) ->
 
 /// The volume that is promised to the claim, or else the smallest that will do. `only_promised`
 /// leaves the choice of others to the scheduler.
-pub fn best<'a>(
+pub fn best_match<'a>(
     volumes: impl IntoIterator<Item = &'a PersistentVolume>,
     claim: &PersistentVolumeClaim,
-    only_promised: bool,
+    only_prebound: bool,
 ) -> Option<&'a PersistentVolume> {
     let mut smallest: Option<&PersistentVolume> = None;
     for volume in volumes {
-        if is_promised(volume, claim) {
+        if is_prebound(volume, claim) {
             if object::is_deleting(&volume.metadata) || check(volume, claim).is_err() {
                 continue;
             }
             return Some(volume);
         }
-        if only_promised || !is_candidate(volume, claim) {
+        if only_prebound || !is_candidate(volume, claim) {
             continue;
         }
         if smallest.is_none_or(|known| capacity_bytes(volume) < capacity_bytes(known)) {
@@ -145,9 +145,9 @@ mod tests {
             volume("c", "1Gi", json!({"storageClassName": "fast"})),
         ];
         for (spec, expected) in rows {
-            let found = best(&all, &claim("c", spec.clone()), false);
+            let found = best_match(&all, &claim("c", spec.clone()), false);
             assert_eq!(found.map(|v| object::name(&v.metadata)), expected, "{spec}");
-            assert!(best(&all, &claim("c", spec), true).is_none());
+            assert!(best_match(&all, &claim("c", spec), true).is_none());
         }
     }
 
@@ -156,10 +156,10 @@ mod tests {
         let promised = volume("p", "50Gi", json!({"claimRef": {"namespace": "ns", "name": "c"}}));
         let small = volume("s", "1Gi", json!({}));
         let all = [small, promised];
-        let found = best(&all, &claim("c", json!({})), true);
+        let found = best_match(&all, &claim("c", json!({})), true);
         assert_eq!(found.map(|v| object::name(&v.metadata)), Some("p"));
         let huge = claim("c", json!({"resources": {"requests": {"storage": "99Gi"}}}));
-        assert!(best(&all, &huge, true).is_none());
+        assert!(best_match(&all, &huge, true).is_none());
     }
 
     #[test]

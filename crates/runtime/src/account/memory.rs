@@ -7,18 +7,18 @@ const UNLIMITED: u64 = u64::MAX;
 
 /// A limit and what is held of it, in bytes.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryBudget {
     limit: AtomicU64,
-    held: AtomicU64,
+    used: AtomicU64,
 }
 
-impl Default for Memory {
+impl Default for MemoryBudget {
     fn default() -> Self {
-        Self { limit: AtomicU64::new(UNLIMITED), held: AtomicU64::new(0) }
+        Self { limit: AtomicU64::new(UNLIMITED), used: AtomicU64::new(0) }
     }
 }
 
-impl Memory {
+impl MemoryBudget {
     /// Takes effect when more is taken next; what is held already stays.
     pub(crate) fn set_limit(&self, limit: Option<u64>) {
         self.limit.store(limit.unwrap_or(UNLIMITED), Ordering::Relaxed);
@@ -28,20 +28,20 @@ impl Memory {
         Some(self.limit.load(Ordering::Relaxed)).filter(|limit| *limit != UNLIMITED)
     }
 
-    pub(crate) fn held(&self) -> u64 {
-        self.held.load(Ordering::Relaxed)
+    pub(crate) fn used(&self) -> u64 {
+        self.used.load(Ordering::Relaxed)
     }
 
     /// Takes memory, if that much is left, and tells how much is held then.
     pub(crate) fn charge(&self, bytes: u64) -> Option<u64> {
         let limit = self.limit.load(Ordering::Relaxed);
-        let before = self.held.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |held| {
-            held.checked_add(bytes).filter(|sum| *sum <= limit)
+        let before = self.used.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |used| {
+            used.checked_add(bytes).filter(|sum| *sum <= limit)
         });
         before.ok().map(|before| before + bytes)
     }
 
     pub(crate) fn release(&self, bytes: u64) {
-        self.held.fetch_sub(bytes, Ordering::AcqRel);
+        self.used.fetch_sub(bytes, Ordering::AcqRel);
     }
 }

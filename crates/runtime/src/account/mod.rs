@@ -12,19 +12,19 @@ use coracle_cri::runtime::v1::LinuxContainerResources;
 use coracle_network::Traffic;
 
 use crate::cpu::Cpu;
-use memory::Memory;
-pub(crate) use pool::Pool;
-pub(crate) use requests::Requests;
+use memory::MemoryBudget;
+pub(crate) use pool::PodAccount;
+pub(crate) use requests::RequestStats;
 
 /// A container's usage.
 #[derive(Debug)]
 pub(crate) struct Account {
-    memory: Memory,
+    memory: MemoryBudget,
     memory_peak_bytes: AtomicU64,
     oom_kills: AtomicU64,
     cpu: Cpu,
-    pod: Arc<Pool>,
-    requests: Requests,
+    pod: Arc<PodAccount>,
+    requests: RequestStats,
     instances: AtomicU64,
     cold_starts: AtomicU64,
     warm_starts: AtomicU64,
@@ -34,14 +34,14 @@ pub(crate) struct Account {
 impl Account {
     /// With a memory limit in bytes; zero means none, as in CRI. What the container uses counts for its
     /// pod as well.
-    pub(crate) fn new(memory_limit: u64, pod: Arc<Pool>) -> Self {
+    pub(crate) fn new(memory_limit: u64, pod: Arc<PodAccount>) -> Self {
         let account = Self {
-            memory: Memory::default(),
+            memory: MemoryBudget::default(),
             memory_peak_bytes: AtomicU64::new(0),
             oom_kills: AtomicU64::new(0),
             cpu: Cpu::new(Arc::clone(&pod.cpu)),
             pod,
-            requests: Requests::default(),
+            requests: RequestStats::default(),
             instances: AtomicU64::new(0),
             cold_starts: AtomicU64::new(0),
             warm_starts: AtomicU64::new(0),
@@ -67,7 +67,7 @@ impl Account {
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.memory.held()
+        self.memory.used()
     }
 
     pub(crate) fn memory_peak_bytes(&self) -> u64 {
@@ -87,7 +87,7 @@ impl Account {
         &self.cpu
     }
 
-    pub(crate) fn requests(&self) -> &Requests {
+    pub(crate) fn requests(&self) -> &RequestStats {
         &self.requests
     }
 
@@ -96,7 +96,7 @@ impl Account {
         self.instances.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn count_instance(&self) {
+    pub(crate) fn add_instance(&self) {
         self.instances.fetch_add(1, Ordering::Relaxed);
         self.cold_starts.fetch_add(1, Ordering::Relaxed);
     }
@@ -115,7 +115,7 @@ impl Account {
         self.warm_starts.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn forget_instance(&self) {
+    pub(crate) fn remove_instance(&self) {
         self.instances.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -126,12 +126,12 @@ impl Account {
 
     /// Takes memory, if both the container and its pod may have that much more.
     pub(crate) fn charge(&self, bytes: u64) -> bool {
-        let Some(held) = self.memory.charge(bytes) else { return false };
+        let Some(used) = self.memory.charge(bytes) else { return false };
         if self.pod.memory.charge(bytes).is_none() {
             self.memory.release(bytes);
             return false;
         }
-        self.memory_peak_bytes.fetch_max(held, Ordering::Relaxed);
+        self.memory_peak_bytes.fetch_max(used, Ordering::Relaxed);
         true
     }
 

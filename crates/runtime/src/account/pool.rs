@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coracle_cri::runtime::v1::PodSandboxConfig;
 
-use super::Memory;
+use super::MemoryBudget;
 use crate::cpu::Quota;
 use crate::spec::SpecError;
 
@@ -18,12 +18,12 @@ const NO_LIMIT: &str = "max";
 
 /// A pod's limits and what is used of them.
 #[derive(Debug, Default)]
-pub(crate) struct Pool {
-    pub(crate) memory: Memory,
+pub(crate) struct PodAccount {
+    pub(crate) memory: MemoryBudget,
     pub(crate) cpu: Arc<Quota>,
 }
 
-impl Pool {
+impl PodAccount {
     /// With the limits of a sandbox's configuration.
     ///
     /// # Errors
@@ -33,12 +33,12 @@ impl Pool {
         let value = |name: &str| resources.and_then(|resources| resources.unified.get(name));
         let pool = Self::default();
         if let Some(text) = value(MEMORY) {
-            pool.memory.set_limit(amount(text).ok_or_else(|| unreadable(MEMORY, text))?);
+            pool.memory.set_limit(parse_limit(text).ok_or_else(|| invalid_limit(MEMORY, text))?);
         }
         if let Some(text) = value(CPU) {
             let mut words = text.splitn(2, ' ');
-            let quota = words.next().and_then(amount).ok_or_else(|| unreadable(CPU, text))?;
-            let period = words.next().map(str::parse).transpose().map_err(|_| unreadable(CPU, text))?;
+            let quota = words.next().and_then(parse_limit).ok_or_else(|| invalid_limit(CPU, text))?;
+            let period = words.next().map(str::parse).transpose().map_err(|_| invalid_limit(CPU, text))?;
             pool.cpu.set(quota.map(Duration::from_micros), period.map(Duration::from_micros));
         }
         Ok(pool)
@@ -46,11 +46,11 @@ impl Pool {
 }
 
 /// A number, or `max`.
-fn amount(text: &str) -> Option<Option<u64>> {
+fn parse_limit(text: &str) -> Option<Option<u64>> {
     if text == NO_LIMIT { Some(None) } else { text.parse().ok().map(Some) }
 }
 
-fn unreadable(name: &'static str, text: &str) -> SpecError {
+fn invalid_limit(name: &'static str, text: &str) -> SpecError {
     SpecError::Limit { name, text: text.to_owned() }
 }
 
@@ -59,11 +59,11 @@ mod tests {
     use super::*;
     use coracle_cri::runtime::v1::{LinuxContainerResources, LinuxPodSandboxConfig};
 
-    fn pool(name: &str, text: &str) -> Result<Pool, SpecError> {
+    fn pool(name: &str, text: &str) -> Result<PodAccount, SpecError> {
         let unified = [(name.to_owned(), text.to_owned())].into();
         let resources = Some(LinuxContainerResources { unified, ..Default::default() });
         let linux = Some(LinuxPodSandboxConfig { resources, ..Default::default() });
-        Pool::new(&PodSandboxConfig { linux, ..Default::default() })
+        PodAccount::new(&PodSandboxConfig { linux, ..Default::default() })
     }
 
     #[test]

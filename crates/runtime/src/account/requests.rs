@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// The classes that answers are counted in: the longest time of each, in milliseconds, and its name as
 /// Prometheus has them. The last takes all.
-const CLASSES: [(u64, &str); 11] = [
+const BUCKETS: [(u64, &str); 11] = [
     (1, "0.001"),
     (5, "0.005"),
     (10, "0.01"),
@@ -21,16 +21,16 @@ const CLASSES: [(u64, &str); 11] = [
 
 /// The requests of one container.
 #[derive(Debug, Default)]
-pub(crate) struct Requests {
-    by_class: [AtomicU64; CLASSES.len()],
+pub(crate) struct RequestStats {
+    by_bucket: [AtomicU64; BUCKETS.len()],
     failed: AtomicU64,
 }
 
-impl Requests {
+impl RequestStats {
     /// Counts a request whose answer began after `time`.
-    pub(crate) fn count(&self, time: Duration) {
-        let class = CLASSES.iter().position(|(ms, _)| time.as_millis() <= u128::from(*ms));
-        self.by_class[class.unwrap_or(CLASSES.len() - 1)].fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn record(&self, latency: Duration) {
+        let bucket = BUCKETS.iter().position(|(ms, _)| latency.as_millis() <= u128::from(*ms));
+        self.by_bucket[bucket.unwrap_or(BUCKETS.len() - 1)].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a request that the runtime had to answer itself, or whose answer broke off.
@@ -43,13 +43,13 @@ impl Requests {
     }
 
     /// For each class its name, and how many took no longer; the last is the number of all.
-    pub(crate) fn classes(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        let counts = self.by_class.iter().map(|count| count.load(Ordering::Relaxed));
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+        let counts = self.by_bucket.iter().map(|count| count.load(Ordering::Relaxed));
         let sums = counts.scan(0, |sum, count| {
             *sum += count;
             Some(*sum)
         });
-        CLASSES.iter().map(|(_, name)| *name).zip(sums)
+        BUCKETS.iter().map(|(_, name)| *name).zip(sums)
     }
 }
 
@@ -59,11 +59,11 @@ mod tests {
 
     #[test]
     fn each_class_holds_the_faster_ones() {
-        let requests = Requests::default();
+        let requests = RequestStats::default();
         for ms in [0, 1, 7, 300, 1_000_000] {
-            requests.count(Duration::from_millis(ms));
+            requests.record(Duration::from_millis(ms));
         }
-        let classes: Vec<_> = requests.classes().collect();
+        let classes: Vec<_> = requests.buckets().collect();
         assert_eq!(classes[..3], [("0.001", 2), ("0.005", 2), ("0.01", 3)]);
         assert_eq!(classes[7..], [("0.5", 4), ("1", 4), ("5", 4), ("+Inf", 5)]);
     }

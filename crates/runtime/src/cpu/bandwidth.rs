@@ -34,7 +34,7 @@ pub(crate) struct Throttling {
     /// Those in which it had to wait for the next.
     pub(crate) throttled_periods: u64,
     /// Time that its guests waited, added up.
-    pub(crate) waited: Duration,
+    pub(crate) throttled_time: Duration,
 }
 
 impl Bandwidth {
@@ -67,7 +67,7 @@ impl Bandwidth {
     }
 
     /// How long a guest has to wait before it may run; none when it may now.
-    pub(super) fn wait(&mut self, now: Duration) -> Option<Duration> {
+    pub(super) fn throttle_delay(&mut self, now: Duration) -> Option<Duration> {
         let limit = self.limit?;
         let now_ns = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
         let period = now_ns / limit.period_ns;
@@ -98,8 +98,8 @@ impl Bandwidth {
         }
     }
 
-    pub(super) fn waited(&mut self, time: Duration) {
-        self.throttling.waited += time;
+    pub(super) fn record_throttled(&mut self, time: Duration) {
+        self.throttling.throttled_time += time;
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
             bandwidth.set(Some(quota * MS), 100 * MS);
             let (mut now, mut used) = (Duration::from_secs(5), Duration::ZERO);
             while now < Duration::from_secs(15) {
-                match bandwidth.wait(now) {
+                match bandwidth.throttle_delay(now) {
                     Some(wait) => now += wait,
                     None => {
                         bandwidth.spend(slice * MS);
@@ -134,12 +134,12 @@ mod tests {
     #[test]
     fn what_is_not_used_is_not_saved() {
         let mut bandwidth = Bandwidth::default();
-        assert_eq!(bandwidth.wait(MS), None);
+        assert_eq!(bandwidth.throttle_delay(MS), None);
         bandwidth.set(Some(50 * MS), 100 * MS);
-        assert_eq!(bandwidth.wait(Duration::from_secs(100)), None);
+        assert_eq!(bandwidth.throttle_delay(Duration::from_secs(100)), None);
         bandwidth.spend(50 * MS);
-        assert_eq!(bandwidth.wait(Duration::from_secs(100) + 60 * MS), Some(40 * MS));
+        assert_eq!(bandwidth.throttle_delay(Duration::from_secs(100) + 60 * MS), Some(40 * MS));
         bandwidth.set(None, 100 * MS);
-        assert_eq!(bandwidth.wait(Duration::from_secs(100) + 60 * MS), None);
+        assert_eq!(bandwidth.throttle_delay(Duration::from_secs(100) + 60 * MS), None);
     }
 }

@@ -47,16 +47,20 @@ impl CpuTime {
 
 /// What all guests of a process compute on.
 #[derive(Debug)]
-pub(crate) struct Processors {
+pub(crate) struct CpuScheduler {
     ticker: Ticker,
     run_queue: RunQueue,
-    begun: Instant,
+    started_at: Instant,
 }
 
-impl Processors {
+impl CpuScheduler {
     /// For guests that run on this many threads.
     pub(crate) fn new(engine: &Engine, threads: usize) -> std::io::Result<Self> {
-        Ok(Self { ticker: Ticker::start(engine)?, run_queue: RunQueue::new(threads), begun: Instant::now() })
+        Ok(Self {
+            ticker: Ticker::start(engine)?,
+            run_queue: RunQueue::new(threads),
+            started_at: Instant::now(),
+        })
     }
 }
 
@@ -114,33 +118,33 @@ impl Cpu {
     /// its `process` too.
     pub(crate) async fn run<F: Future>(
         &self,
-        processors: &Processors,
+        scheduler: &CpuScheduler,
         process: &CpuTime,
         guest: F,
     ) -> F::Output {
         let mut guest = pin!(guest);
-        let yields = Arc::new(Yields::default());
-        let waker = Waker::from(Arc::clone(&yields));
-        let mut position = processors.run_queue.position();
+        let detector = Arc::new(YieldDetector::default());
+        let waker = Waker::from(Arc::clone(&detector));
+        let mut position = scheduler.run_queue.position();
         // What the last turn cost, while the guest wants another.
-        let mut computing = None;
+        let mut last_cost = None;
         loop {
-            if let Some(cost) = computing.take() {
+            if let Some(cost) = last_cost.take() {
                 poll_fn(|cx| position.poll(cx, &self.vruntime, cost)).await;
             }
-            let turn = poll_fn(|cx| {
-                if let Some(wait) = self.wait(processors) {
-                    return Poll::Ready(Turn::Throttled(wait));
+            let slice = poll_fn(|cx| {
+                if let Some(delay) = self.throttle_delay(scheduler) {
+                    return Poll::Ready(SliceOutcome::Throttled(delay));
                 }
-                yields.task.register(cx.waker());
-                yields.woken.store(false, Ordering::Relaxed);
+                detector.task.register(cx.waker());
+                detector.woken.store(false, Ordering::Relaxed);
                 let (spent, polled) =
-                    self.poll(processors, || guest.as_mut().poll(&mut Context::from_waker(&waker)));
+                    self.poll(scheduler, || guest.as_mut().poll(&mut Context::from_waker(&waker)));
                 process.add(spent);
                 match polled {
-                    Poll::Ready(output) => Poll::Ready(Turn::Ended(output)),
-                    Poll::Pending if yields.woken.load(Ordering::Acquire) => {
-                        Poll::Ready(Turn::Yielded(spent))
+                    Poll::Ready(output) => Poll::Ready(SliceOutcome::Finished(output)),
+                    Poll::Pending if detector.woken.load(Ordering::Acquire) => {
+                        Poll::Ready(SliceOutcome::Yielded(spent))
                     }
                     Poll::Pending => {
                         position.leave();
@@ -148,17 +152,17 @@ impl Cpu {
                     }
                 }
             });
-            match turn.await {
-                Turn::Ended(output) => return output,
-                Turn::Throttled(wait) => {
+            match slice.await {
+                SliceOutcome::Finished(output) => return output,
+                SliceOutcome::Throttled(delay) => {
                     position.leave();
-                    let begun = Instant::now();
-                    tokio::time::sleep(wait).await;
-                    self.quota.waited(begun.elapsed());
+                    let started_at = Instant::now();
+                    tokio::time::sleep(delay).await;
+                    self.quota.record_throttled(started_at.elapsed());
                 }
-                Turn::Yielded(spent) => {
+                SliceOutcome::Yielded(spent) => {
                     let shares = self.shares.load(Ordering::Relaxed);
-                    computing = Some(spent.saturating_mul(SHARES_DEFAULT) / shares);
+                    last_cost = Some(spent.saturating_mul(SHARES_DEFAULT) / shares);
                     // Others on this thread come first, the turn is kept meanwhile.
                     tokio::task::yield_now().await;
                 }
@@ -166,16 +170,16 @@ impl Cpu {
         }
     }
 
-    fn wait(&self, processors: &Processors) -> Option<Duration> {
-        let now = || processors.begun.elapsed();
-        self.quota.wait(now).max(self.pod.wait(now))
+    fn throttle_delay(&self, scheduler: &CpuScheduler) -> Option<Duration> {
+        let now = || scheduler.started_at.elapsed();
+        self.quota.throttle_delay(now).max(self.pod.throttle_delay(now))
     }
 
     /// Keeps the clock going while a guest is on this thread, and counts the thread's time, in
     /// nanoseconds.
-    fn poll<T>(&self, processors: &Processors, guest: impl FnOnce() -> T) -> (u64, T) {
+    fn poll<T>(&self, scheduler: &CpuScheduler, guest: impl FnOnce() -> T) -> (u64, T) {
         let is_limited = self.quota.is_limited() || self.pod.is_limited();
-        let running = processors.ticker.running(is_limited);
+        let running = scheduler.ticker.enter(is_limited);
         let before = thread_cpu_ns();
         let polled = guest();
         let spent = thread_cpu_ns().saturating_sub(before);
@@ -188,8 +192,8 @@ impl Cpu {
 }
 
 /// How a guest left its thread.
-enum Turn<T> {
-    Ended(T),
+enum SliceOutcome<T> {
+    Finished(T),
     /// Its container's quota is used up for so long.
     Throttled(Duration),
     /// It wants to go on at once. With the time that it has taken, in nanoseconds.
@@ -198,12 +202,12 @@ enum Turn<T> {
 
 /// Tells a guest that yields from one that waits: the first wakes itself before it leaves.
 #[derive(Debug, Default)]
-struct Yields {
+struct YieldDetector {
     woken: AtomicBool,
     task: AtomicWaker,
 }
 
-impl Wake for Yields {
+impl Wake for YieldDetector {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }

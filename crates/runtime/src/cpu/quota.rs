@@ -40,8 +40,8 @@ impl Quota {
     }
 
     /// How long a guest has to wait before it may run; none when it may now.
-    pub(super) fn wait(&self, now: impl FnOnce() -> Duration) -> Option<Duration> {
-        if self.is_limited() { self.bandwidth.lock().wait(now()) } else { None }
+    pub(super) fn throttle_delay(&self, now: impl FnOnce() -> Duration) -> Option<Duration> {
+        if self.is_limited() { self.bandwidth.lock().throttle_delay(now()) } else { None }
     }
 
     pub(super) fn spend(&self, time: Duration) {
@@ -50,7 +50,7 @@ impl Quota {
         }
     }
 
-    pub(super) fn waited(&self, time: Duration) {
-        self.bandwidth.lock().waited(time);
+    pub(super) fn record_throttled(&self, time: Duration) {
+        self.bandwidth.lock().record_throttled(time);
     }
 }

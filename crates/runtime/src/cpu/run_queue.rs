@@ -135,13 +135,13 @@ mod tests {
     /// Lets guests that always want to compute run for many turns; how many each has had.
     fn shares(threads: usize, shares: &[u64]) -> Vec<usize> {
         let run_queue = RunQueue::new(threads);
-        let mut places: Vec<_> = shares.iter().map(|_| run_queue.position()).collect();
+        let mut positions: Vec<_> = shares.iter().map(|_| run_queue.position()).collect();
         let vruntime: Vec<_> = shares.iter().map(|_| AtomicU64::new(0)).collect();
         let mut counts = vec![0; shares.len()];
         let mut cx = Context::from_waker(Waker::noop());
         for _ in 0..10_000 {
             let mut ran = 0;
-            for (at, place) in places.iter_mut().enumerate() {
+            for (at, place) in positions.iter_mut().enumerate() {
                 let cost = 1_000_000 / shares[at];
                 if place.poll(&mut cx, &vruntime[at], cost).is_ready() {
                     counts[at] += 1;

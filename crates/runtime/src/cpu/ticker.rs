@@ -30,7 +30,7 @@ struct Shared {
     /// Those of them that have a quota.
     limited: AtomicUsize,
     parked: AtomicBool,
-    ended: AtomicBool,
+    stopped: AtomicBool,
 }
 
 /// A guest on a thread.
@@ -51,7 +51,7 @@ impl Ticker {
     }
 
     /// To be called before a guest runs, and held until it yields.
-    pub(crate) fn running(&self, is_limited: bool) -> RunningGuest<'_> {
+    pub(crate) fn enter(&self, is_limited: bool) -> RunningGuest<'_> {
         self.shared.running.fetch_add(1, Ordering::SeqCst);
         if is_limited {
             self.shared.limited.fetch_add(1, Ordering::SeqCst);
@@ -74,7 +74,7 @@ impl Drop for RunningGuest<'_> {
 
 impl Drop for Ticker {
     fn drop(&mut self) {
-        self.shared.ended.store(true, Ordering::SeqCst);
+        self.shared.stopped.store(true, Ordering::SeqCst);
         self.thread.unpark();
     }
 }
@@ -82,7 +82,7 @@ impl Drop for Ticker {
 impl Shared {
     fn run(&self, engine: &EngineWeak) {
         let mut last_seen = Instant::now();
-        while !self.ended.load(Ordering::SeqCst) {
+        while !self.stopped.load(Ordering::SeqCst) {
             if self.running.load(Ordering::SeqCst) > 0 {
                 last_seen = Instant::now();
             } else if last_seen.elapsed() > LINGER {
@@ -101,7 +101,7 @@ impl Shared {
     /// Says that it sleeps before it looks once more, so that no guest is missed.
     fn park(&self) {
         self.parked.store(true, Ordering::SeqCst);
-        while self.running.load(Ordering::SeqCst) == 0 && !self.ended.load(Ordering::SeqCst) {
+        while self.running.load(Ordering::SeqCst) == 0 && !self.stopped.load(Ordering::SeqCst) {
             thread::park();
         }
         self.parked.store(false, Ordering::SeqCst);

@@ -8,17 +8,17 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
 use super::node::{Directory, FileNode, Result};
-use super::operations::Names;
-use super::path::{BaseDirectory, find};
+use super::operations::DirStream;
+use super::path::{BaseDirectory, resolve};
 use super::permissions::{Credentials, SEARCH, WRITE};
 
 /// Longest value, in bytes.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
 /// What begins the name of a value that is not complete, as no key's does.
-const UNFINISHED: &str = ".";
+const TEMP_PREFIX: &str = ".";
 
 /// Turns of those who count: by the bucket's number, so that few wait for others'.
-static COUNTING: [Mutex<()>; 16] = [const { Mutex::new(()) }; 16];
+static INCREMENT_LOCKS: [Mutex<()>; 16] = [const { Mutex::new(()) }; 16];
 
 /// Clones are the same bucket. With who uses it, unless that is somebody who may do everything.
 #[derive(Clone)]
@@ -26,8 +26,8 @@ pub struct Bucket(pub(super) Directory, Option<Arc<Credentials>>);
 
 impl Bucket {
     fn find(&self, key: &str) -> Result<Option<FileNode>> {
-        let base = BaseDirectory { directory: self.0.clone(), is_root: false, who: self.1.clone() };
-        Ok(find(&base, &file_name(key)?, false)?.node)
+        let base = BaseDirectory { directory: self.0.clone(), is_root: false, credentials: self.1.clone() };
+        Ok(resolve(&base, &file_name(key)?, false)?.node)
     }
 
     pub(crate) fn exists(&self, key: &str) -> Result<bool> {
@@ -45,7 +45,9 @@ impl Bucket {
         if !self.0.is_writable() {
             return Err(ErrorCode::ReadOnly);
         }
-        self.1.as_ref().map_or(Ok(()), |who| who.check(self.0.permissions(who)?, WRITE | SEARCH))
+        self.1
+            .as_ref()
+            .map_or(Ok(()), |credentials| credentials.check(self.0.permissions(credentials)?, WRITE | SEARCH))
     }
 
     pub(crate) fn set(&self, key: &str, value: &[u8]) -> Result<()> {
@@ -54,14 +56,14 @@ impl Bucket {
         if value.len() as u64 > VALUE_BYTES_MAX {
             return Err(ErrorCode::FileTooLarge);
         }
-        let unfinished = format!("{UNFINISHED}{:016x}", rand::random::<u64>());
-        let file = self.0.create_file(&unfinished, self.1.as_deref())?;
+        let temp_name = format!("{TEMP_PREFIX}{:016x}", rand::random::<u64>());
+        let file = self.0.create_file(&temp_name, self.1.as_deref())?;
         let written = file.open(true, false).and_then(|file| file.write(value, None));
-        let kept = written.and_then(|()| self.0.rename(&unfinished, &self.0, &name));
-        if kept.is_err() {
-            let _ = self.0.remove_file(&unfinished);
+        let renamed = written.and_then(|()| self.0.rename(&temp_name, &self.0, &name));
+        if renamed.is_err() {
+            let _ = self.0.remove_file(&temp_name);
         }
-        kept
+        renamed
     }
 
     /// That there is none is no error.
@@ -76,7 +78,7 @@ impl Bucket {
     /// Adds to a number, which is kept as its digits.
     pub(crate) fn increment(&self, key: &str, delta: u64) -> Result<u64> {
         let (_, number) = self.0.identity()?;
-        let _turn = COUNTING[number as usize % COUNTING.len()].lock();
+        let _guard = INCREMENT_LOCKS[number as usize % INCREMENT_LOCKS.len()].lock();
         let value = self.get(key)?.unwrap_or_else(|| b"0".to_vec());
         let value = std::str::from_utf8(&value).ok().and_then(|digits| digits.trim().parse::<u64>().ok());
         let sum = value.ok_or(ErrorCode::Invalid)?.checked_add(delta).ok_or(ErrorCode::Overflow)?;
@@ -86,15 +88,15 @@ impl Bucket {
 
     /// At most `count` keys after the first `skipped`, and whether there are more.
     pub(crate) fn keys(&self, skipped: usize, count: usize) -> Result<(Vec<String>, bool)> {
-        let mut found = Names::new(self.0.clone())?;
+        let mut found = DirStream::new(self.0.clone())?;
         let mut keys = Vec::new();
         let mut left = skipped;
         loop {
-            let names = found.fetch()?;
+            let names = found.next_batch()?;
             if names.is_empty() {
                 return Ok((keys, false));
             }
-            for (name, _) in names.into_iter().filter(|(name, _)| !name.starts_with(UNFINISHED)) {
+            for (name, _) in names.into_iter().filter(|(name, _)| !name.starts_with(TEMP_PREFIX)) {
                 if left > 0 {
                     left -= 1;
                 } else if keys.len() == count {
@@ -114,26 +116,26 @@ fn file_name(key: &str) -> Result<String> {
     Ok(utf8_percent_encode(key, NON_ALPHANUMERIC).to_string())
 }
 
-impl super::Root {
+impl super::ContainerFs {
     /// The bucket of this name: the pod's own, which is in memory, where it is empty; else a directory among
     /// the container's files, by its absolute path, made where it is not there. None is any other.
     pub(crate) fn bucket(&self, name: &str) -> Option<Result<Bucket>> {
         if name.is_empty() {
-            let volume = self.0.volumes.volume(super::KEY_VALUES, None, None);
+            let volume = self.0.volumes.get_or_create(super::KEY_VALUES, None, None);
             return Some(Ok(Bucket(Directory::Tree(Arc::clone(&volume.0), true), None)));
         }
         name.starts_with('/').then(|| {
             let base = self.base();
-            match find(&base, name.trim_matches('/'), true) {
-                Ok(found) => match (found.node, found.place) {
-                    (Some(FileNode::Directory(directory)), _) => Ok(Bucket(directory, found.who)),
+            match resolve(&base, name.trim_matches('/'), true) {
+                Ok(found) => match (found.node, found.entry) {
+                    (Some(FileNode::Directory(directory)), _) => Ok(Bucket(directory, found.credentials)),
                     (None, Some((parent, name))) if parent.is_writable() => {
-                        if let Some(who) = &found.who {
-                            who.check(parent.permissions(who)?, WRITE | SEARCH)?;
+                        if let Some(credentials) = &found.credentials {
+                            credentials.check(parent.permissions(credentials)?, WRITE | SEARCH)?;
                         }
-                        parent.create_directory(&name, found.who.as_deref())?;
+                        parent.create_directory(&name, found.credentials.as_deref())?;
                         match parent.look_up(&name)? {
-                            Some(FileNode::Directory(directory)) => Ok(Bucket(directory, found.who)),
+                            Some(FileNode::Directory(directory)) => Ok(Bucket(directory, found.credentials)),
                             _ => Err(ErrorCode::NotDirectory),
                         }
                     }

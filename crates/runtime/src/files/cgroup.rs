@@ -42,7 +42,7 @@ fn files(account: &Account) -> Vec<(&'static str, String)> {
                 cpu.used().as_micros(),
                 throttling.periods,
                 throttling.throttled_periods,
-                throttling.waited.as_micros(),
+                throttling.throttled_time.as_micros(),
             ),
         ),
         ("memory.max", format!("{limit}\n")),
@@ -78,7 +78,7 @@ mod tests {
         let account = Arc::new(Account::new(0, Arc::default()));
         let cgroup = directory(&account);
         let read = |name: &str| {
-            let Ok(Some(tree::Entry::File(file))) = cgroup.directory().unwrap().look_up(name) else {
+            let Ok(Some(tree::Entry::File(file))) = cgroup.snapshot().unwrap().look_up(name) else {
                 panic!("{name}")
             };
             let mut text = [0; 100];

@@ -18,40 +18,40 @@ use wasmtime_wasi::runtime::spawn_blocking;
 
 use super::Files;
 use super::device::StandardStream;
-use super::node::{Identity, NewTimes, Open, Result};
-use super::operations::{self, FileDescription, Names};
+use super::node::{FileId, NewTimes, OpenFile, Result};
+use super::operations::{self, DirStream, FileDescription};
 use super::path::BaseDirectory;
 use super::stream::{self, Reader, Writer};
-use crate::handles::{give, retag};
+use crate::handles::{retag, retag_owned};
 
 /// What a guest's descriptor is.
 struct DescriptorEntry {
-    what: FileDescription,
-    _turn: OwnedSemaphorePermit,
+    description: FileDescription,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Files<'_> {
-    fn opened(&self, fd: &Resource<Descriptor>) -> FsResult<FileDescription> {
-        Ok(self.table.get(&retag::<_, DescriptorEntry>(fd))?.what.clone())
+    fn description(&self, fd: &Resource<Descriptor>) -> FsResult<FileDescription> {
+        Ok(self.table.get(&retag::<_, DescriptorEntry>(fd))?.description.clone())
     }
 
     fn directory(&self, fd: &Resource<Descriptor>) -> FsResult<BaseDirectory> {
-        match self.opened(fd)? {
+        match self.description(fd)? {
             FileDescription::Directory(base) => Ok(base),
             FileDescription::File { .. } => Err(ErrorCode::NotDirectory.into()),
         }
     }
 
-    fn readable(&self, fd: &Resource<Descriptor>) -> FsResult<Open> {
-        match self.opened(fd)? {
+    fn readable(&self, fd: &Resource<Descriptor>) -> FsResult<OpenFile> {
+        match self.description(fd)? {
             FileDescription::File { file, read: true, .. } => Ok(file),
             FileDescription::File { .. } => Err(ErrorCode::BadDescriptor.into()),
             FileDescription::Directory(_) => Err(ErrorCode::IsDirectory.into()),
         }
     }
 
-    fn writable(&self, fd: &Resource<Descriptor>) -> FsResult<Open> {
-        match self.opened(fd)? {
+    fn writable(&self, fd: &Resource<Descriptor>) -> FsResult<OpenFile> {
+        match self.description(fd)? {
             FileDescription::File { file, write: true, .. } => Ok(file),
             FileDescription::File { .. } | FileDescription::Directory(_) => {
                 Err(ErrorCode::BadDescriptor.into())
@@ -73,27 +73,34 @@ impl Files<'_> {
         stream.map_err(FsError::trap)
     }
 
-    fn turn(&self) -> Result<OwnedSemaphorePermit> {
+    fn acquire_permit(&self) -> Result<OwnedSemaphorePermit> {
         let root = self.root.ok_or(ErrorCode::BadDescriptor)?;
         root.open_file_permit().ok_or(ErrorCode::InsufficientMemory)
     }
 
-    fn hold(&mut self, what: FileDescription, turn: OwnedSemaphorePermit) -> FsResult<Resource<Descriptor>> {
-        Ok(give(&self.table.push(DescriptorEntry { what, _turn: turn })?))
+    fn push_descriptor(
+        &mut self,
+        description: FileDescription,
+        permit: OwnedSemaphorePermit,
+    ) -> FsResult<Resource<Descriptor>> {
+        Ok(retag_owned(&self.table.push(DescriptorEntry { description, _permit: permit })?))
     }
 }
 
 /// Does what may wait for the disk where that holds up nobody else.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> FsResult<T> {
-    Ok(spawn_blocking(work).await?)
+async fn blocking<T: Send + 'static>(operation: impl FnOnce() -> Result<T> + Send + 'static) -> FsResult<T> {
+    Ok(spawn_blocking(operation).await?)
 }
 
 impl preopens::Host for Files<'_> {
     fn get_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
         let Some(root) = self.root else { return Ok(Vec::new()) };
-        let what = FileDescription::Directory(root.base());
-        let turn = self.turn()?;
-        Ok(vec![(give(&self.table.push(DescriptorEntry { what, _turn: turn })?), "/".to_owned())])
+        let description = FileDescription::Directory(root.base());
+        let permit = self.acquire_permit()?;
+        Ok(vec![(
+            retag_owned(&self.table.push(DescriptorEntry { description, _permit: permit })?),
+            "/".to_owned(),
+        )])
     }
 }
 
@@ -116,7 +123,7 @@ impl HostDescriptor for Files<'_> {
         _: Filesize,
         _: Advice,
     ) -> FsResult<()> {
-        match self.opened(&fd)? {
+        match self.description(&fd)? {
             FileDescription::File { .. } => Ok(()),
             FileDescription::Directory(_) => Err(ErrorCode::BadDescriptor.into()),
         }
@@ -127,19 +134,20 @@ impl HostDescriptor for Files<'_> {
     }
 
     async fn get_flags(&mut self, fd: Resource<Descriptor>) -> FsResult<DescriptorFlags> {
-        let flags = match self.opened(&fd)? {
+        let flags = match self.description(&fd)? {
             FileDescription::Directory(base) => {
-                DescriptorFlags::READ | when(base.directory.is_writable(), DescriptorFlags::MUTATE_DIRECTORY)
+                DescriptorFlags::READ
+                    | flag_if(base.directory.is_writable(), DescriptorFlags::MUTATE_DIRECTORY)
             }
             FileDescription::File { read, write, .. } => {
-                when(read, DescriptorFlags::READ) | when(write, DescriptorFlags::WRITE)
+                flag_if(read, DescriptorFlags::READ) | flag_if(write, DescriptorFlags::WRITE)
             }
         };
         Ok(flags)
     }
 
     async fn get_type(&mut self, fd: Resource<Descriptor>) -> FsResult<DescriptorType> {
-        Ok(match self.opened(&fd)? {
+        Ok(match self.description(&fd)? {
             FileDescription::Directory(_) => DescriptorType::Directory,
             FileDescription::File { file, .. } => file.kind(),
         })
@@ -156,7 +164,7 @@ impl HostDescriptor for Files<'_> {
         accessed: NewTimestamp,
         modified: NewTimestamp,
     ) -> FsResult<()> {
-        let (opened, times) = (self.opened(&fd)?, times(accessed, modified)?);
+        let (opened, times) = (self.description(&fd)?, times(accessed, modified)?);
         blocking(move || opened.set_times(times)).await
     }
 
@@ -168,13 +176,13 @@ impl HostDescriptor for Files<'_> {
     ) -> FsResult<(Vec<u8>, bool)> {
         let file = self.readable(&fd)?;
         let size = usize::try_from(length).unwrap_or(usize::MAX);
-        let bytes = match (file.host_device(), stream::read_now(&file, offset, size)) {
+        let bytes = match (file.host_device(), stream::try_read(&file, offset, size)) {
             (Some(device), _) => device.read(size.min(stream::CHUNK_BYTES)).await?,
             (None, Some(bytes)) => bytes,
             (None, None) => blocking(move || stream::read(&file, offset, size)).await?,
         };
-        let ended = bytes.is_empty() && length > 0;
-        Ok((bytes.into(), ended))
+        let is_eof = bytes.is_empty() && length > 0;
+        Ok((bytes.into(), is_eof))
     }
 
     async fn write(
@@ -185,7 +193,7 @@ impl HostDescriptor for Files<'_> {
     ) -> FsResult<Filesize> {
         let file = self.writable(&fd)?;
         let length = bytes.len() as Filesize;
-        if let Some(standard) = file.standard() {
+        if let Some(standard) = file.standard_stream() {
             let stream = self.output(standard)?;
             let mut stream = self.table.delete(stream)?;
             let written = stream.blocking_write_and_flush(bytes.into()).await;
@@ -194,7 +202,7 @@ impl HostDescriptor for Files<'_> {
         if let Some(device) = file.host_device() {
             return Ok(device.write(bytes.into()).await.map(|()| length)?);
         }
-        match file.write_now(&bytes, Some(offset)) {
+        match file.try_write(&bytes, Some(offset)) {
             Some(written) => written?,
             None => blocking(move || file.write(&bytes, Some(offset))).await?,
         }
@@ -202,14 +210,14 @@ impl HostDescriptor for Files<'_> {
     }
 
     async fn read_directory(&mut self, fd: Resource<Descriptor>) -> FsResult<Resource<DirectoryEntryStream>> {
-        let (base, turn) = (self.directory(&fd)?, self.turn()?);
+        let (base, permit) = (self.directory(&fd)?, self.acquire_permit()?);
         let names = blocking(move || base.list()).await?;
-        let listing = Listing { names: Some(names), fetched: Vec::new().into_iter(), _turn: turn };
-        Ok(give(&self.table.push(listing)?))
+        let listing = Listing { names: Some(names), fetched: Vec::new().into_iter(), _permit: permit };
+        Ok(retag_owned(&self.table.push(listing)?))
     }
 
     async fn sync(&mut self, fd: Resource<Descriptor>) -> FsResult<()> {
-        let opened = self.opened(&fd)?;
+        let opened = self.description(&fd)?;
         blocking(move || opened.sync()).await
     }
 
@@ -219,7 +227,7 @@ impl HostDescriptor for Files<'_> {
     }
 
     async fn stat(&mut self, fd: Resource<Descriptor>) -> FsResult<DescriptorStat> {
-        let opened = self.opened(&fd)?;
+        let opened = self.description(&fd)?;
         blocking(move || opened.stat()).await
     }
 
@@ -268,13 +276,13 @@ impl HostDescriptor for Files<'_> {
         open_flags: OpenFlags,
         flags: DescriptorFlags,
     ) -> FsResult<Resource<Descriptor>> {
-        let (base, turn) = (self.directory(&fd)?, self.turn()?);
+        let (base, permit) = (self.directory(&fd)?, self.acquire_permit()?);
         let opened = blocking(move || base.open(&path, follows(path_flags), open_flags, flags)).await?;
-        self.hold(opened, turn)
+        self.push_descriptor(opened, permit)
     }
 
     fn drop(&mut self, fd: Resource<Descriptor>) -> wasmtime::Result<()> {
-        self.table.delete(give::<_, DescriptorEntry>(&fd))?;
+        self.table.delete(retag_owned::<_, DescriptorEntry>(&fd))?;
         Ok(())
     }
 
@@ -315,7 +323,7 @@ impl HostDescriptor for Files<'_> {
         offset: Filesize,
     ) -> FsResult<Resource<DynInputStream>> {
         let file = self.readable(&fd)?;
-        if file.standard().is_some() {
+        if file.standard_stream().is_some() {
             return self.cli().get_stdin().map_err(FsError::trap);
         }
         let reader: DynInputStream = Box::new(Reader::new(file, offset));
@@ -328,7 +336,7 @@ impl HostDescriptor for Files<'_> {
         offset: Filesize,
     ) -> FsResult<Resource<DynOutputStream>> {
         let file = self.writable(&fd)?;
-        if let Some(standard) = file.standard() {
+        if let Some(standard) = file.standard_stream() {
             return self.output(standard);
         }
         let writer: DynOutputStream = Box::new(Writer::new(file, Some(offset)));
@@ -337,7 +345,7 @@ impl HostDescriptor for Files<'_> {
 
     fn append_via_stream(&mut self, fd: Resource<Descriptor>) -> FsResult<Resource<DynOutputStream>> {
         let file = self.writable(&fd)?;
-        if let Some(standard) = file.standard() {
+        if let Some(standard) = file.standard_stream() {
             return self.output(standard);
         }
         let writer: DynOutputStream = Box::new(Writer::new(file, None));
@@ -349,11 +357,11 @@ impl HostDescriptor for Files<'_> {
         one: Resource<Descriptor>,
         other: Resource<Descriptor>,
     ) -> wasmtime::Result<bool> {
-        Ok(self.opened(&one)?.identity()? == self.opened(&other)?.identity()?)
+        Ok(self.description(&one)?.identity()? == self.description(&other)?.identity()?)
     }
 
     async fn metadata_hash(&mut self, fd: Resource<Descriptor>) -> FsResult<MetadataHashValue> {
-        let opened = self.opened(&fd)?;
+        let opened = self.description(&fd)?;
         blocking(move || opened.identity().map(hash)).await
     }
 
@@ -368,7 +376,7 @@ impl HostDescriptor for Files<'_> {
     }
 }
 
-fn when(set: bool, flag: DescriptorFlags) -> DescriptorFlags {
+fn flag_if(set: bool, flag: DescriptorFlags) -> DescriptorFlags {
     if set { flag } else { DescriptorFlags::empty() }
 }
 
@@ -376,13 +384,13 @@ fn follows(flags: PathFlags) -> bool {
     flags.contains(PathFlags::SYMLINK_FOLLOW)
 }
 
-fn hash(identity: Identity) -> MetadataHashValue {
+fn hash(identity: FileId) -> MetadataHashValue {
     let (lower, upper) = operations::hash(identity);
     MetadataHashValue { lower, upper }
 }
 
 fn times(accessed: NewTimestamp, modified: NewTimestamp) -> Result<NewTimes> {
-    let time = |given| match given {
+    let time = |timestamp| match timestamp {
         NewTimestamp::NoChange => Ok(None),
         NewTimestamp::Now => Ok(Some(SystemTime::now())),
         NewTimestamp::Timestamp(time) => {
@@ -398,9 +406,9 @@ fn times(accessed: NewTimestamp, modified: NewTimestamp) -> Result<NewTimes> {
 /// The names in a directory, as far as they were fetched.
 struct Listing {
     /// Away while more are fetched.
-    names: Option<Names>,
+    names: Option<DirStream>,
     fetched: vec::IntoIter<(String, DescriptorType)>,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl HostDirectoryEntryStream for Files<'_> {
@@ -415,7 +423,7 @@ impl HostDirectoryEntryStream for Files<'_> {
         }
         let Some(mut names) = listing.names.take() else { return Ok(None) };
         let (names, fetched) = blocking(move || {
-            let fetched = names.fetch()?;
+            let fetched = names.next_batch()?;
             Ok((names, fetched))
         })
         .await?;
@@ -427,7 +435,7 @@ impl HostDirectoryEntryStream for Files<'_> {
     }
 
     fn drop(&mut self, stream: Resource<DirectoryEntryStream>) -> wasmtime::Result<()> {
-        self.table.delete(give::<_, Listing>(&stream))?;
+        self.table.delete(retag_owned::<_, Listing>(&stream))?;
         Ok(())
     }
 }

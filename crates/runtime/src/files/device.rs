@@ -3,7 +3,7 @@
 use rand::RngCore as _;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
-use super::node::{Identity, Result, stat};
+use super::node::{FileId, Result, stat};
 
 /// The file system that devices are said to be on: trees count from 0, and hosts have small numbers.
 const FILE_SYSTEM: u64 = u64::MAX;
@@ -55,7 +55,7 @@ impl Device {
         stat(DescriptorType::CharacterDevice, 1, 0, None)
     }
 
-    pub(super) fn identity(self) -> Identity {
+    pub(super) fn identity(self) -> FileId {
         let number = ALL.iter().position(|(_, device)| *device == self);
         (FILE_SYSTEM, number.unwrap_or_default() as u64)
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::node::Result;
 use super::path::is_within;
 use super::permissions::Permissions;
-use super::tree::{self, Contents, Tree};
+use super::tree::{self, Backing, Tree};
 
 /// Files by their relative paths, with their contents.
 pub(super) type GeneratedFiles = Vec<(String, String)>;
@@ -20,14 +20,14 @@ impl GeneratedDirectory {
     }
 
     /// The same, mounted `at`, with its `masked` files empty and without the files of its masked directories.
-    pub(super) fn masked(self, at: &'static str, masked: Vec<String>) -> Self {
+    pub(super) fn masked(self, mount_path: &'static str, masked: Vec<String>) -> Self {
         if masked.is_empty() {
             return self;
         }
         Self::new(move || {
             let mut texts = (self.0)();
             texts.retain_mut(|(name, text)| {
-                let path = format!("{at}/{name}");
+                let path = format!("{mount_path}/{name}");
                 if masked.contains(&path) {
                     text.clear();
                 }
@@ -38,16 +38,16 @@ impl GeneratedDirectory {
     }
 
     /// The directory as it is now.
-    pub(super) fn directory(&self) -> Result<Arc<tree::Directory>> {
+    pub(super) fn snapshot(&self) -> Result<Arc<tree::Directory>> {
         let texts = (self.0)();
         let bytes = texts.iter().map(|(_, text)| text.len() as u64).sum();
-        let top = Tree::create_root(Contents::Memory, bytes, None, Permissions::of_root(0o555));
+        let root = Tree::create_root(Backing::Memory, bytes, None, Permissions::root_owned(0o555));
         for (path, text) in texts {
             let (parent, name) = path.rsplit_once('/').unwrap_or(("", &path));
-            let file = super::below(Arc::clone(&top), parent, true)?.create_file(name, None)?;
+            let file = super::subdirectory(Arc::clone(&root), parent, true)?.create_file(name, None)?;
             file.open(true, false)?.write(text.as_bytes(), None)?;
             file.set_mode(0o444)?;
         }
-        Ok(top)
+        Ok(root)
     }
 }

@@ -21,7 +21,7 @@ use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorT
 use super::device::Device;
 use super::generated::GeneratedDirectory;
 use super::host_device::HostDevice;
-use super::node::{FileNode, Identity, Link, NewTimes, Result, file_times, stat_of};
+use super::node::{FileId, FileNode, Link, NewTimes, Result, file_times, stat_of};
 use super::permissions::{Credentials, Permissions};
 use super::system::{self, STEP};
 use super::tree::MODE_BITS;
@@ -34,7 +34,7 @@ pub(super) struct Mount {
     /// To whom its files belong, besides their owner (`fsGroup`).
     group: Option<u32>,
     /// What is mounted in directories of this mount. Few have any.
-    inner: RwLock<Vec<Inner>>,
+    submounts: RwLock<Vec<Submount>>,
 }
 
 pub(super) enum Source {
@@ -52,22 +52,22 @@ pub(super) enum Source {
     Generated(GeneratedDirectory),
     /// A directory of a volume in memory, or of an image, whose files stay while it is held.
     Tree {
-        top: Arc<tree::Directory>,
+        root: Arc<tree::Directory>,
         _image: Option<coracle_images::Root>,
     },
 }
 
 /// A mount in a directory of the host: names are looked up here before they are there.
 #[derive(Clone)]
-struct Inner {
-    directory: Identity,
+struct Submount {
+    directory: FileId,
     name: String,
     mount: Arc<Mount>,
 }
 
 impl Mount {
     pub(super) fn new(source: Source, writable: bool, group: Option<u32>) -> Arc<Self> {
-        Arc::new(Self { source, writable, group, inner: RwLock::default() })
+        Arc::new(Self { source, writable, group, submounts: RwLock::default() })
     }
 
     pub(super) fn kind(&self) -> DescriptorType {
@@ -79,15 +79,19 @@ impl Mount {
     }
 
     /// What is mounted. The host's file is opened anew each time: containers that rest hold none open.
-    pub(super) fn enter(self: &Arc<Self>) -> Result<FileNode> {
+    pub(super) fn open_root(self: &Arc<Self>) -> Result<FileNode> {
         let mount = || Arc::clone(self);
         match &self.source {
-            Source::Tree { top, .. } => {
-                Ok(FileNode::Directory(node::Directory::Tree(Arc::clone(top), self.writable)))
+            Source::Tree { root, .. } => {
+                Ok(FileNode::Directory(node::Directory::Tree(Arc::clone(root), self.writable)))
             }
             Source::Directory(path) => {
-                let at = Arc::new(open_directory(path)?);
-                Ok(FileNode::Directory(node::Directory::Host(Directory { mount: mount(), at, is_top: true })))
+                let fd = Arc::new(open_directory(path)?);
+                Ok(FileNode::Directory(node::Directory::Host(Directory {
+                    mount: mount(),
+                    fd,
+                    is_mount_root: true,
+                })))
             }
             Source::File(path) => {
                 let (Some(parent), Some(name)) = (path.parent(), path.file_name().and_then(|n| n.to_str()))
@@ -95,13 +99,13 @@ impl Mount {
                     return Err(ErrorCode::NoEntry);
                 };
                 let parent =
-                    Directory { mount: mount(), at: Arc::new(open_directory(parent)?), is_top: false };
-                parent.step(name)?.ok_or(ErrorCode::NoEntry)
+                    Directory { mount: mount(), fd: Arc::new(open_directory(parent)?), is_mount_root: false };
+                parent.look_up_on_host(name)?.ok_or(ErrorCode::NoEntry)
             }
-            Source::Opened(at, name) => {
-                let directory = Directory { mount: mount(), at: Arc::clone(at), is_top: false };
+            Source::Opened(fd, name) => {
+                let directory = Directory { mount: mount(), fd: Arc::clone(fd), is_mount_root: false };
                 match name {
-                    Some(name) => directory.step(name)?.ok_or(ErrorCode::NoEntry),
+                    Some(name) => directory.look_up_on_host(name)?.ok_or(ErrorCode::NoEntry),
                     None => Ok(FileNode::Directory(node::Directory::Host(directory))),
                 }
             }
@@ -109,7 +113,7 @@ impl Mount {
             Source::Device(device) => Ok(FileNode::File(node::File::Device(*device))),
             Source::HostDevice(device) => Ok(FileNode::File(node::File::HostDevice(Arc::clone(device)))),
             Source::Generated(generated) => {
-                Ok(FileNode::Directory(node::Directory::Tree(generated.directory()?, false)))
+                Ok(FileNode::Directory(node::Directory::Tree(generated.snapshot()?, false)))
             }
         }
     }
@@ -118,26 +122,31 @@ impl Mount {
 impl Mount {
     /// The host knows one owner, the user that the runtime runs as. What the kubelet has put there belongs to root,
     /// what guests write to whoever asks.
-    fn permissions(&self, data: &fs::Metadata, who: &Credentials, is_top: bool) -> Permissions {
-        let is_roots = is_top || !self.writable;
-        let (own_user, own_group) = *OWN;
-        let user = match data.uid() {
+    fn permissions(
+        &self,
+        metadata: &fs::Metadata,
+        credentials: &Credentials,
+        is_mount_root: bool,
+    ) -> Permissions {
+        let is_root_owned = is_mount_root || !self.writable;
+        let (own_user, own_group) = *RUNTIME_IDS;
+        let user = match metadata.uid() {
             uid if uid != own_user => uid,
-            _ if is_roots => 0,
-            _ => who.user,
+            _ if is_root_owned => 0,
+            _ => credentials.user,
         };
-        let group = match data.gid() {
+        let group = match metadata.gid() {
             _ if self.group.is_some() => self.group.unwrap_or_default(),
             gid if gid != own_group => gid,
-            _ if is_roots => 0,
-            _ => who.group,
+            _ if is_root_owned => 0,
+            _ => credentials.group,
         };
-        Permissions { mode: data.mode() & MODE_BITS, user, group }
+        Permissions { mode: metadata.mode() & MODE_BITS, user, group }
     }
 }
 
 /// The user and the group that the runtime runs as.
-static OWN: LazyLock<(u32, u32)> =
+static RUNTIME_IDS: LazyLock<(u32, u32)> =
     LazyLock::new(|| (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()));
 
 /// An absolute path without links; a link that is there all the same is an error.
@@ -145,16 +154,16 @@ pub(super) fn open_directory(path: &Path) -> Result<fs::File> {
     match system::open_without_links(path, OFlags::DIRECTORY) {
         // Kernels before 5.6, and those whose container forbids the call.
         Err(Errno::NOSYS | Errno::PERM) => {}
-        opened => return Ok(opened.map_err(code)?.into()),
+        opened => return Ok(opened.map_err(error_code)?.into()),
     }
     let flags = STEP | OFlags::DIRECTORY;
-    let mut at = rustix::fs::openat(CWD, "/", flags, Mode::empty()).map_err(code)?;
+    let mut fd = rustix::fs::openat(CWD, "/", flags, Mode::empty()).map_err(error_code)?;
     for part in path.components() {
         if let Component::Normal(name) = part {
-            at = rustix::fs::openat(&at, name, flags, Mode::empty()).map_err(code)?;
+            fd = rustix::fs::openat(&fd, name, flags, Mode::empty()).map_err(error_code)?;
         }
     }
-    Ok(at.into())
+    Ok(fd.into())
 }
 
 /// What is at an absolute path that has neither links nor `..`, by one look. None for other paths, where
@@ -169,9 +178,9 @@ pub(crate) fn stat_without_links(path: &Path) -> Option<fs::Metadata> {
 #[derive(Clone)]
 pub(super) struct Directory {
     mount: Arc<Mount>,
-    at: Arc<fs::File>,
+    fd: Arc<fs::File>,
     /// Whether it is what is mounted, which the kubelet has made, and not one of the guests.
-    is_top: bool,
+    is_mount_root: bool,
 }
 
 impl Directory {
@@ -181,41 +190,42 @@ impl Directory {
 
     /// A read-only mount of this directory, or of the `file` in it. What is mounted below stays.
     pub(super) fn read_only(&self, file: Option<String>) -> Arc<Mount> {
-        let mount = Mount::new(Source::Opened(Arc::clone(&self.at), file), false, self.mount.group);
-        mount.inner.write().clone_from(&self.mount.inner.read());
+        let mount = Mount::new(Source::Opened(Arc::clone(&self.fd), file), false, self.mount.group);
+        mount.submounts.write().clone_from(&self.mount.submounts.read());
         mount
     }
 
     pub(super) fn look_up(&self, name: &str) -> Result<Option<FileNode>> {
-        match self.mounted(name)? {
-            Some(mount) => mount.enter().map(Some),
-            None => self.step(name),
+        match self.submount(name)? {
+            Some(mount) => mount.open_root().map(Some),
+            None => self.look_up_on_host(name),
         }
     }
 
-    fn step(&self, name: &str) -> Result<Option<FileNode>> {
-        let found: fs::File = match rustix::fs::openat(&*self.at, name, STEP, Mode::empty()) {
+    fn look_up_on_host(&self, name: &str) -> Result<Option<FileNode>> {
+        let found: fs::File = match rustix::fs::openat(&*self.fd, name, STEP, Mode::empty()) {
             Err(Errno::NOENT) => return Ok(None),
-            opened => opened.map_err(code)?.into(),
+            opened => opened.map_err(error_code)?.into(),
         };
-        let data = found.metadata()?;
-        if data.is_dir() {
-            let directory = Self { mount: Arc::clone(&self.mount), at: Arc::new(found), is_top: false };
+        let metadata = found.metadata()?;
+        if metadata.is_dir() {
+            let directory =
+                Self { mount: Arc::clone(&self.mount), fd: Arc::new(found), is_mount_root: false };
             return Ok(Some(FileNode::Directory(node::Directory::Host(directory))));
         }
-        if data.is_symlink() {
-            let target = rustix::fs::readlinkat(&*self.at, name, Vec::new()).map_err(code)?;
+        if metadata.is_symlink() {
+            let target = rustix::fs::readlinkat(&*self.fd, name, Vec::new()).map_err(error_code)?;
             let target = target.into_string().map_err(|_| ErrorCode::IllegalByteSequence)?;
-            let stat = Mutex::new(stat_of(&data));
-            return Ok(Some(FileNode::Link(Arc::new(Link { target, identity: identity(&data), stat }))));
+            let stat = Mutex::new(stat_of(&metadata));
+            return Ok(Some(FileNode::Link(Arc::new(Link { target, identity: identity(&metadata), stat }))));
         }
-        let file = File { parent: self.clone(), name: name.to_owned(), data };
+        let file = File { parent: self.clone(), name: name.to_owned(), metadata };
         Ok(Some(FileNode::File(node::File::Host(Box::new(file)))))
     }
 
     /// What is mounted here under `name`.
-    fn mounted(&self, name: &str) -> Result<Option<Arc<Mount>>> {
-        let inner = self.mount.inner.read();
+    fn submount(&self, name: &str) -> Result<Option<Arc<Mount>>> {
+        let inner = self.mount.submounts.read();
         if inner.is_empty() {
             return Ok(None);
         }
@@ -226,80 +236,81 @@ impl Directory {
 
     pub(super) fn mount(&self, name: &str, mount: Arc<Mount>) -> Result<()> {
         let directory = self.identity()?;
-        self.mount.inner.write().push(Inner { directory, name: name.to_owned(), mount });
+        self.mount.submounts.write().push(Submount { directory, name: name.to_owned(), mount });
         Ok(())
     }
 
-    fn check_free(&self, name: &str) -> Result<()> {
-        self.mounted(name)?.map_or(Ok(()), |_| Err(ErrorCode::Busy))
+    fn check_not_mount_point(&self, name: &str) -> Result<()> {
+        self.submount(name)?.map_or(Ok(()), |_| Err(ErrorCode::Busy))
     }
 
-    fn check_same(&self, other: &Self) -> Result<()> {
+    fn check_same_mount(&self, other: &Self) -> Result<()> {
         if Arc::ptr_eq(&self.mount, &other.mount) { Ok(()) } else { Err(ErrorCode::CrossDevice) }
     }
 
-    pub(super) fn permissions(&self, who: &Credentials) -> Result<Permissions> {
-        Ok(self.mount.permissions(&self.at.metadata()?, who, self.is_top))
+    pub(super) fn permissions(&self, credentials: &Credentials) -> Result<Permissions> {
+        Ok(self.mount.permissions(&self.fd.metadata()?, credentials, self.is_mount_root))
     }
 
     pub(super) fn set_mode(&self, mode: u32) -> Result<()> {
-        Ok(system::set_mode(&self.at, mode)?)
+        Ok(system::set_mode(&self.fd, mode)?)
     }
 
     pub(super) fn create_file(&self, name: &str) -> Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let made: fs::File =
-            rustix::fs::openat(&*self.at, name, flags, Mode::from_raw_mode(0o666)).map_err(code)?.into();
-        Ok(File { parent: self.clone(), name: name.to_owned(), data: made.metadata()? })
+        let created: fs::File = rustix::fs::openat(&*self.fd, name, flags, Mode::from_raw_mode(0o666))
+            .map_err(error_code)?
+            .into();
+        Ok(File { parent: self.clone(), name: name.to_owned(), metadata: created.metadata()? })
     }
 
     pub(super) fn create_directory(&self, name: &str) -> Result<()> {
-        rustix::fs::mkdirat(&*self.at, name, Mode::from_raw_mode(0o777)).map_err(code)
+        rustix::fs::mkdirat(&*self.fd, name, Mode::from_raw_mode(0o777)).map_err(error_code)
     }
 
     pub(super) fn create_link(&self, name: &str, target: &str) -> Result<()> {
-        rustix::fs::symlinkat(target, &*self.at, name).map_err(code)
+        rustix::fs::symlinkat(target, &*self.fd, name).map_err(error_code)
     }
 
     pub(super) fn link(&self, name: &str, from: &Self, old_name: &str) -> Result<()> {
-        self.check_same(from)?;
-        from.check_free(old_name)?;
-        rustix::fs::linkat(&*from.at, old_name, &*self.at, name, AtFlags::empty()).map_err(code)
+        self.check_same_mount(from)?;
+        from.check_not_mount_point(old_name)?;
+        rustix::fs::linkat(&*from.fd, old_name, &*self.fd, name, AtFlags::empty()).map_err(error_code)
     }
 
     pub(super) fn remove_file(&self, name: &str) -> Result<()> {
-        self.check_free(name)?;
-        rustix::fs::unlinkat(&*self.at, name, AtFlags::empty()).map_err(code)
+        self.check_not_mount_point(name)?;
+        rustix::fs::unlinkat(&*self.fd, name, AtFlags::empty()).map_err(error_code)
     }
 
     pub(super) fn remove_directory(&self, name: &str) -> Result<()> {
-        self.check_free(name)?;
-        rustix::fs::unlinkat(&*self.at, name, AtFlags::REMOVEDIR).map_err(code)
+        self.check_not_mount_point(name)?;
+        rustix::fs::unlinkat(&*self.fd, name, AtFlags::REMOVEDIR).map_err(error_code)
     }
 
     pub(super) fn rename(&self, name: &str, to: &Self, new_name: &str) -> Result<()> {
-        self.check_same(to)?;
-        self.check_free(name)?;
-        to.check_free(new_name)?;
-        rustix::fs::renameat(&*self.at, name, &*to.at, new_name).map_err(code)
+        self.check_same_mount(to)?;
+        self.check_not_mount_point(name)?;
+        to.check_not_mount_point(new_name)?;
+        rustix::fs::renameat(&*self.fd, name, &*to.fd, new_name).map_err(error_code)
     }
 
     pub(super) fn stat(&self) -> Result<DescriptorStat> {
-        Ok(stat_of(&self.at.metadata()?))
+        Ok(stat_of(&self.fd.metadata()?))
     }
 
-    pub(super) fn identity(&self) -> Result<Identity> {
-        Ok(identity(&self.at.metadata()?))
+    pub(super) fn identity(&self) -> Result<FileId> {
+        Ok(identity(&self.fd.metadata()?))
     }
 
     /// Itself, opened for more than looking up names.
-    fn opened(&self) -> Result<fs::File> {
+    fn reopen(&self) -> Result<fs::File> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        Ok(rustix::fs::openat(&*self.at, ".", flags, Mode::empty()).map_err(code)?.into())
+        Ok(rustix::fs::openat(&*self.fd, ".", flags, Mode::empty()).map_err(error_code)?.into())
     }
 
     pub(super) fn set_times(&self, times: NewTimes) -> Result<()> {
-        Ok(self.opened()?.set_times(file_times(times))?)
+        Ok(self.reopen()?.set_times(file_times(times))?)
     }
 
     pub(super) fn set_link_times(&self, name: &str, (accessed, modified): NewTimes) -> Result<()> {
@@ -312,40 +323,40 @@ impl Directory {
             None => Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         };
         let times = Timestamps { last_access: time(accessed), last_modification: time(modified) };
-        rustix::fs::utimensat(&*self.at, name, &times, AtFlags::SYMLINK_NOFOLLOW).map_err(code)
+        rustix::fs::utimensat(&*self.fd, name, &times, AtFlags::SYMLINK_NOFOLLOW).map_err(error_code)
     }
 
     pub(super) fn sync(&self) -> Result<()> {
-        Ok(self.opened()?.sync_all()?)
+        Ok(self.reopen()?.sync_all()?)
     }
 
     /// Its names, to be read bit by bit.
-    pub(super) fn list(&self) -> Result<Names> {
+    pub(super) fn list(&self) -> Result<ReadDir> {
         let here = self.identity()?;
-        let inner = self.mount.inner.read();
+        let inner = self.mount.submounts.read();
         let mounted = inner.iter().filter(|inner| inner.directory == here);
         let mounted: Vec<_> = mounted.map(|inner| (inner.name.clone(), inner.mount.kind())).collect();
-        let names = Dir::new(self.opened()?).map_err(code)?;
-        Ok(Names { told: 0, mounted, names })
+        let entries = Dir::new(self.reopen()?).map_err(error_code)?;
+        Ok(ReadDir { next_mounted: 0, mounted, entries })
     }
 }
 
 /// The names in a directory of the host: those of mounts, then the others.
-pub(crate) struct Names {
+pub(crate) struct ReadDir {
     mounted: Vec<(String, DescriptorType)>,
     /// How many of those have been told.
-    told: usize,
-    names: Dir,
+    next_mounted: usize,
+    entries: Dir,
 }
 
-impl Names {
+impl ReadDir {
     pub(super) fn next(&mut self) -> Result<Option<(String, DescriptorType)>> {
-        if let Some(mounted) = self.mounted.get(self.told) {
-            self.told += 1;
+        if let Some(mounted) = self.mounted.get(self.next_mounted) {
+            self.next_mounted += 1;
             return Ok(Some(mounted.clone()));
         }
-        while let Some(entry) = self.names.read() {
-            let entry = entry.map_err(code)?;
+        while let Some(entry) = self.entries.read() {
+            let entry = entry.map_err(error_code)?;
             let name = entry.file_name().to_str().map_err(|_| ErrorCode::IllegalByteSequence)?;
             if name != "." && name != ".." && !self.mounted.iter().any(|(mounted, _)| mounted == name) {
                 return Ok(Some((name.to_owned(), kind(entry.file_type()))));
@@ -355,8 +366,8 @@ impl Names {
     }
 }
 
-fn kind(of: FileType) -> DescriptorType {
-    match of {
+fn kind(file_type: FileType) -> DescriptorType {
+    match file_type {
         FileType::Directory => DescriptorType::Directory,
         FileType::RegularFile => DescriptorType::RegularFile,
         FileType::Symlink => DescriptorType::SymbolicLink,
@@ -368,7 +379,7 @@ fn kind(of: FileType) -> DescriptorType {
 pub(super) struct File {
     parent: Directory,
     name: String,
-    data: fs::Metadata,
+    metadata: fs::Metadata,
 }
 
 impl File {
@@ -382,22 +393,22 @@ impl File {
     }
 
     pub(super) fn stat(&self) -> DescriptorStat {
-        stat_of(&self.data)
+        stat_of(&self.metadata)
     }
 
-    pub(super) fn identity(&self) -> Identity {
-        identity(&self.data)
+    pub(super) fn identity(&self) -> FileId {
+        identity(&self.metadata)
     }
 
-    pub(super) fn permissions(&self, who: &Credentials) -> Permissions {
+    pub(super) fn permissions(&self, credentials: &Credentials) -> Permissions {
         // A file that is mounted by itself is one of the kubelet's.
-        let is_top = matches!(self.parent.mount.source, Source::File(_));
-        self.parent.mount.permissions(&self.data, who, is_top)
+        let is_mount_root = matches!(self.parent.mount.source, Source::File(_));
+        self.parent.mount.permissions(&self.metadata, credentials, is_mount_root)
     }
 
     pub(super) fn set_mode(&self, mode: u32) -> Result<()> {
         let file: fs::File =
-            rustix::fs::openat(&*self.parent.at, &self.name, STEP, Mode::empty()).map_err(code)?.into();
+            rustix::fs::openat(&*self.parent.fd, &self.name, STEP, Mode::empty()).map_err(error_code)?.into();
         if identity(&file.metadata()?) != self.identity() {
             return Err(ErrorCode::NoEntry);
         }
@@ -406,20 +417,22 @@ impl File {
 
     /// Only ordinary files: others may do anything when they are opened.
     pub(super) fn open(&self, write: bool, truncate: bool) -> Result<fs::File> {
-        if !self.data.is_file() {
+        if !self.metadata.is_file() {
             return Err(ErrorCode::NotPermitted);
         }
         // Should another kind of file have taken its place, it is not waited for.
         let mut flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         flags |= if write { OFlags::RDWR } else { OFlags::RDONLY };
-        let opened = rustix::fs::openat(&*self.parent.at, &self.name, flags, Mode::empty());
+        let opened = rustix::fs::openat(&*self.parent.fd, &self.name, flags, Mode::empty());
         let opened: fs::File = match opened {
             // To be written, and not read.
             Err(Errno::ACCESS) if write => {
                 let flags = flags.difference(OFlags::RDWR) | OFlags::WRONLY;
-                rustix::fs::openat(&*self.parent.at, &self.name, flags, Mode::empty()).map_err(code)?.into()
+                rustix::fs::openat(&*self.parent.fd, &self.name, flags, Mode::empty())
+                    .map_err(error_code)?
+                    .into()
             }
-            opened => opened.map_err(code)?.into(),
+            opened => opened.map_err(error_code)?.into(),
         };
         if !opened.metadata()?.is_file() {
             return Err(ErrorCode::NotPermitted);
@@ -441,18 +454,18 @@ pub(super) fn append(file: &fs::File, mut bytes: &[u8]) -> Result<()> {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
                 return Ok(file.write_all_at(bytes, file.metadata()?.len())?);
             }
-            Err(error) => return Err(code(error)),
+            Err(error) => return Err(error_code(error)),
         }
     }
     Ok(())
 }
 
-fn identity(data: &fs::Metadata) -> Identity {
-    (data.dev(), data.ino())
+fn identity(metadata: &fs::Metadata) -> FileId {
+    (metadata.dev(), metadata.ino())
 }
 
 /// What the host's error is to a guest.
-fn code(error: Errno) -> ErrorCode {
+fn error_code(error: Errno) -> ErrorCode {
     match error {
         Errno::ROFS => ErrorCode::ReadOnly,
         Errno::XDEV => ErrorCode::CrossDevice,

@@ -17,7 +17,7 @@ use tokio::io::unix::AsyncFd;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 use wasmtime_wasi::runtime::spawn_blocking;
 
-use super::node::{Identity, Result, stat};
+use super::node::{FileId, Result, stat};
 
 /// A device that may be opened. It need not be plugged in.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(crate) struct HostDevice {
 pub(crate) struct OpenDevice {
     file: Arc<File>,
     /// Absent for a device that cannot be polled.
-    polled: Option<Arc<AsyncFd<Arc<File>>>>,
+    async_fd: Option<Arc<AsyncFd<Arc<File>>>>,
 }
 
 /// What is told of any of them.
@@ -41,7 +41,7 @@ pub(super) fn device_stat() -> DescriptorStat {
 }
 
 impl HostDevice {
-    pub(super) fn identity(&self) -> Result<Identity> {
+    pub(super) fn identity(&self) -> Result<FileId> {
         let data = self.path.metadata()?;
         Ok((data.dev(), data.ino()))
     }
@@ -63,13 +63,13 @@ impl HostDevice {
         let file = Arc::new(file);
         #[expect(unsafe_code, reason = "tokio cannot know that the descriptor stays open")]
         // SAFETY: the `AsyncFd` holds a reference to the file, which owns its descriptor and never replaces it.
-        let polled = unsafe { AsyncFd::register(Arc::clone(&file)) };
-        Ok(OpenDevice { polled: polled.ok().map(Arc::new), file })
+        let async_fd = unsafe { AsyncFd::register(Arc::clone(&file)) };
+        Ok(OpenDevice { async_fd: async_fd.ok().map(Arc::new), file })
     }
 }
 
 impl OpenDevice {
-    pub(super) fn identity(&self) -> Result<Identity> {
+    pub(super) fn identity(&self) -> Result<FileId> {
         let data = self.file.metadata()?;
         Ok((data.dev(), data.ino()))
     }
@@ -82,19 +82,19 @@ impl OpenDevice {
             bytes.truncate(count);
             io::Result::Ok(Bytes::from(bytes))
         };
-        Ok(match &self.polled {
-            Some(polled) => polled.async_io(Interest::READABLE, |file| read(file)).await?,
+        Ok(match &self.async_fd {
+            Some(async_fd) => async_fd.async_io(Interest::READABLE, |file| read(file)).await?,
             None => spawn_blocking(move || read(&self.file)).await?,
         })
     }
 
     /// Writes everything, as fast as the device takes it.
     pub(crate) async fn write(self, mut bytes: Bytes) -> Result<()> {
-        let Some(polled) = &self.polled else {
+        let Some(async_fd) = &self.async_fd else {
             return Ok(spawn_blocking(move || (&*self.file).write_all(&bytes)).await?);
         };
         while !bytes.is_empty() {
-            match polled.async_io(Interest::WRITABLE, |file| (&**file).write(&bytes)).await? {
+            match async_fd.async_io(Interest::WRITABLE, |file| (&**file).write(&bytes)).await? {
                 0 => return Err(ErrorCode::Io),
                 count => bytes = bytes.slice(count..),
             }
@@ -104,17 +104,17 @@ impl OpenDevice {
 
     /// Whether reading, or writing, would not wait now.
     pub(crate) fn is_ready(&self, interest: Interest) -> bool {
-        let wanted = if interest.is_readable() { PollFlags::IN } else { PollFlags::OUT };
-        poll(&mut [PollFd::new(&self.file, wanted)], Some(&Timespec::default())) != Ok(0)
+        let events = if interest.is_readable() { PollFlags::IN } else { PollFlags::OUT };
+        poll(&mut [PollFd::new(&self.file, events)], Some(&Timespec::default())) != Ok(0)
     }
 
     /// Waits until [`OpenDevice::is_ready`].
     pub(crate) async fn ready(self, interest: Interest) {
-        let Some(polled) = &self.polled else { return };
+        let Some(async_fd) = &self.async_fd else { return };
         // What tokio remembers may be older than the last read.
         let check =
             |_: &_| if self.is_ready(interest) { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
         // The read or write that follows reports what is wrong.
-        let _ = polled.async_io(interest, check).await;
+        let _ = async_fd.async_io(interest, check).await;
     }
 }

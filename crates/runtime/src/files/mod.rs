@@ -58,14 +58,14 @@ pub(crate) use host::stat_without_links;
 use host::{Mount, Source};
 pub(crate) use host_device::{HostDevice, OpenDevice};
 use node::{Directory, FileNode};
-pub(crate) use node::{NewTimes, Open, Result as FileResult};
-pub(crate) use operations::{FileDescription, Names, hash};
+pub(crate) use node::{NewTimes, OpenFile, Result as FileResult};
+pub(crate) use operations::{DirStream, FileDescription, hash};
 pub(crate) use path::{BaseDirectory, PATH_BYTES_MAX};
-use path::{find, is_within, make_directories};
+use path::{create_dir_all, is_within, resolve};
 pub(crate) use permissions::{Credentials, Permissions};
 use proc::MountTable;
 pub(crate) use restrictions::Restrictions;
-use tree::{Contents, Tree};
+use tree::{Backing, Tree};
 
 /// Files and directories that the instances of one container may have open at a time, since each may be
 /// one that the host has open. The next one is refused as if memory were short.
@@ -73,24 +73,24 @@ const OPEN_MAX: usize = 1024;
 /// Bytes that a volume in memory may hold when its pod sets no limit.
 const MEMORY_BYTES_DEFAULT: u64 = 256 << 20;
 /// A directory that programs expect, which few images have.
-const TEMPORARY: &str = "tmp";
+const TMP_DIR: &str = "tmp";
 /// The volume of a pod's own `wasi:keyvalue` bucket: no volume of Kubernetes can have this name.
 const KEY_VALUES: &str = "wasi:keyvalue";
 
 /// The files of one container. Clones are the same ones.
 #[derive(Clone)]
-pub(crate) struct Root(Arc<Inner>);
+pub(crate) struct ContainerFs(Arc<Inner>);
 
 struct Inner {
     /// There until it is dropped.
     top: Option<Arc<tree::Directory>>,
     writable: bool,
     /// Directories of the host that guests can write to, by their real paths.
-    written: Vec<PathBuf>,
+    writable_host_dirs: Vec<PathBuf>,
     mounts: Arc<MountTable>,
     /// The masked paths outside of `/proc`, for what is not looked up here: programs, and `/sys/fs/cgroup` at first.
     masks: Vec<String>,
-    turns: Arc<Semaphore>,
+    open_permits: Arc<Semaphore>,
     credentials: Arc<Credentials>,
     /// Of the pod.
     volumes: Arc<Volumes>,
@@ -102,7 +102,7 @@ struct Inner {
 pub(crate) struct Layout<'a> {
     pub(crate) image: Option<coracle_images::Root>,
     /// Where on the host its own files go; made for the first.
-    pub(crate) folder: &'a Path,
+    pub(crate) upper_dir: &'a Path,
     /// Bytes that it may write outside of its volumes.
     pub(crate) bytes_max: u64,
     pub(crate) writable: bool,
@@ -123,8 +123,8 @@ pub(crate) struct Layout<'a> {
 /// Something that is mounted into a container.
 pub(crate) struct MountPoint {
     /// Where, as an absolute path.
-    pub(crate) at: String,
-    pub(crate) what: MountSource,
+    pub(crate) target: String,
+    pub(crate) source: MountSource,
     pub(crate) writable: bool,
     /// The group to which it belongs (`fsGroup`), if it is one of the pod's volumes.
     pub(crate) group: Option<u32>,
@@ -149,62 +149,63 @@ pub(crate) enum MountSource {
 /// A mount cannot be made: where, and why.
 #[derive(Debug)]
 pub(crate) struct MountFailed {
-    pub(crate) at: String,
-    pub(crate) why: types::ErrorCode,
+    pub(crate) target: String,
+    pub(crate) code: types::ErrorCode,
 }
 
-impl Root {
+impl ContainerFs {
     /// Lays mounts over an image's files.
     ///
     /// # Errors
     /// When there is no place for one of them, or nothing to mount.
     pub(crate) fn new(layout: Layout<'_>) -> Result<Self, MountFailed> {
-        let Layout { image, folder, bytes_max, writable, directories, mut mounts, volumes, .. } = layout;
-        let contents = Contents::Disk(folder.to_path_buf());
+        let Layout { image, upper_dir, bytes_max, writable, directories, mut mounts, volumes, .. } = layout;
+        let backing = Backing::Disk(upper_dir.to_path_buf());
         let (user, group) = layout.image_owner;
         let permissions = Permissions { mode: 0o755, user, group };
         let path = image.as_ref().map(coracle_images::Root::path);
-        let top = Tree::create_root(contents, bytes_max, path, permissions);
+        let top = Tree::create_root(backing, bytes_max, path, permissions);
         let root = Directory::Tree(Arc::clone(&top), true);
         // Those that others are mounted in come first.
-        mounts.sort_by_cached_key(|mount| mount.at.matches('/').count());
-        for (at, device) in device::ALL {
-            let failed = |why| MountFailed { at: at.to_owned(), why };
-            mount(&root, at, MountSource::Device(device), true, None).map_err(failed)?;
+        mounts.sort_by_cached_key(|mount| mount.target.matches('/').count());
+        for (target, device) in device::ALL {
+            let failed = |code| MountFailed { target: target.to_owned(), code };
+            mount(&root, target, MountSource::Device(device), true, None).map_err(failed)?;
         }
         let table = MountTable::new(writable);
-        let has_own_proc = mounts.iter().any(|mount| is_within(&mount.at, proc::PATH));
+        let has_own_proc = mounts.iter().any(|mount| is_within(&mount.target, proc::PATH));
         if !has_own_proc {
             let directory = proc::directory(Arc::clone(&table), layout.sysctls);
             let directory =
                 directory.masked(proc::PATH, layout.restrictions.masks(|mask| is_within(mask, proc::PATH)));
             mount(&root, proc::PATH, MountSource::Generated(directory), false, None)
-                .map_err(|why| MountFailed { at: proc::PATH.to_owned(), why })?;
+                .map_err(|code| MountFailed { target: proc::PATH.to_owned(), code })?;
             table.add(proc::PATH.to_owned(), "proc", false);
         }
-        let mut written = Vec::new();
-        for MountPoint { at, what, writable, group } in mounts {
-            if let (true, MountSource::Directory(path)) = (writable, &what) {
-                written.push(path.clone());
+        let mut writable_host_dirs = Vec::new();
+        for MountPoint { target, source, writable, group } in mounts {
+            if let (true, MountSource::Directory(path)) = (writable, &source) {
+                writable_host_dirs.push(path.clone());
             }
-            let file_system = proc::file_system(&what);
-            mount(&root, &at, what, writable, group).map_err(|why| MountFailed { at: at.clone(), why })?;
-            table.add(at, file_system, writable);
+            let file_system = proc::fs_type(&source);
+            mount(&root, &target, source, writable, group)
+                .map_err(|code| MountFailed { target: target.clone(), code })?;
+            table.add(target, file_system, writable);
         }
-        for at in directories {
-            let failed = |why| MountFailed { at: (*at).to_owned(), why };
-            make_directories(&root, at).map_err(failed)?;
+        for target in directories {
+            let failed = |code| MountFailed { target: (*target).to_owned(), code };
+            create_dir_all(&root, target).map_err(failed)?;
         }
-        make_temporary(&root).map_err(|why| MountFailed { at: TEMPORARY.to_owned(), why })?;
+        create_tmp(&root).map_err(|code| MountFailed { target: TMP_DIR.to_owned(), code })?;
         layout.restrictions.apply(&root, (!has_own_proc).then_some(proc::PATH))?;
-        let (turns, credentials) = (Arc::new(Semaphore::new(OPEN_MAX)), Arc::new(layout.credentials));
+        let (open_permits, credentials) = (Arc::new(Semaphore::new(OPEN_MAX)), Arc::new(layout.credentials));
         Ok(Self(Arc::new(Inner {
             top: Some(top),
             writable,
-            written,
+            writable_host_dirs,
             mounts: table,
             masks: layout.restrictions.masks(|mask| !is_within(mask, proc::PATH)),
-            turns,
+            open_permits,
             credentials,
             volumes,
             _image: image,
@@ -216,8 +217,8 @@ impl Root {
         match &self.0.top {
             Some(top) => {
                 let directory = Directory::Tree(Arc::clone(top), self.0.writable);
-                let who = (!self.0.credentials.is_root()).then(|| Arc::clone(&self.0.credentials));
-                BaseDirectory { directory, is_root: true, who }
+                let credentials = (!self.0.credentials.is_root()).then(|| Arc::clone(&self.0.credentials));
+                BaseDirectory { directory, is_root: true, credentials }
             }
             None => unreachable!("taken only when dropped"),
         }
@@ -225,7 +226,7 @@ impl Root {
 
     /// The right to have one more file open; none where a guest has too many.
     pub(crate) fn open_file_permit(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.0.turns).try_acquire_owned().ok()
+        Arc::clone(&self.0.open_permits).try_acquire_owned().ok()
     }
 
     /// Who the container's programs are.
@@ -241,7 +242,8 @@ impl Root {
         let Some(top) = &self.0.top else { return Ok(()) };
         let root = Directory::Tree(Arc::clone(top), true);
         let base = BaseDirectory::root(root.clone());
-        if find(&base, cgroup::PATH.trim_start_matches('/'), true).is_ok_and(|found| found.node.is_some()) {
+        if resolve(&base, cgroup::PATH.trim_start_matches('/'), true).is_ok_and(|found| found.node.is_some())
+        {
             return Ok(());
         }
         let directory = cgroup::directory(account).masked(cgroup::PATH, self.0.masks.clone());
@@ -256,8 +258,8 @@ impl Root {
     }
 
     /// Bytes that the container has written outside of its volumes.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.0.top.as_ref().map_or(0, |top| top.bytes())
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.0.top.as_ref().map_or(0, |top| top.used_bytes())
     }
 
     /// A file as a guest would read it, by its absolute path. Waits for the disk.
@@ -266,7 +268,7 @@ impl Root {
     /// When there is none, or it has more than `bytes_max` bytes.
     pub(crate) fn read(&self, path: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
         let read = || -> node::Result<Vec<u8>> {
-            let found = find(&self.base(), path.trim_start_matches('/'), true)?;
+            let found = resolve(&self.base(), path.trim_start_matches('/'), true)?;
             let FileNode::File(file) = found.node()? else { return Err(types::ErrorCode::IsDirectory) };
             read_all(&file, bytes_max)
         };
@@ -275,7 +277,7 @@ impl Root {
 
     /// Whether its guests can put something into this directory of the host.
     pub(crate) fn can_write(&self, directory: &Path) -> bool {
-        self.0.written.iter().any(|written| directory.starts_with(written))
+        self.0.writable_host_dirs.iter().any(|writable_host_dirs| directory.starts_with(writable_host_dirs))
     }
 }
 
@@ -283,10 +285,14 @@ impl Root {
 ///
 /// # Errors
 /// When there is none, or it has more than `bytes_max` bytes.
-pub(crate) fn read_of_image(image: &coracle_images::Root, path: &str, bytes_max: u64) -> FileResult<Vec<u8>> {
-    let top = Tree::create_root(Contents::Memory, 0, Some(image.path()), Permissions::of_root(0o755));
+pub(crate) fn read_image_file(
+    image: &coracle_images::Root,
+    path: &str,
+    bytes_max: u64,
+) -> FileResult<Vec<u8>> {
+    let top = Tree::create_root(Backing::Memory, 0, Some(image.path()), Permissions::root_owned(0o755));
     let base = BaseDirectory::root(Directory::Tree(top, false));
-    match find(&base, path.trim_start_matches('/'), true)?.node()? {
+    match resolve(&base, path.trim_start_matches('/'), true)?.node()? {
         FileNode::File(file) => read_all(&file, bytes_max),
         _ => Err(types::ErrorCode::IsDirectory),
     }
@@ -313,7 +319,7 @@ fn read_all(file: &node::File, bytes_max: u64) -> node::Result<Vec<u8>> {
 
 fn mount(
     root: &Directory,
-    at: &str,
+    target: &str,
     what: MountSource,
     writable: bool,
     group: Option<u32>,
@@ -322,9 +328,9 @@ fn mount(
         MountSource::Directory(path) => Source::Directory(path),
         MountSource::File(path) => Source::File(path),
         MountSource::Text(text) => {
-            let top = Permissions::of_root(0o755);
-            let file = Tree::create_root(Contents::Memory, text.len() as u64, None, top)
-                .create_file("text", None)?;
+            let top = Permissions::root_owned(0o755);
+            let file =
+                Tree::create_root(Backing::Memory, text.len() as u64, None, top).create_file("text", None)?;
             file.open(true, false)?.write(text.as_bytes(), None)?;
             Source::Text(file)
         }
@@ -332,29 +338,29 @@ fn mount(
         MountSource::HostDevice(device) => Source::HostDevice(Arc::new(device)),
         MountSource::Generated(directory) => Source::Generated(directory),
         MountSource::Image(image, path) => {
-            let top = Permissions::of_root(0o755);
-            let top = Tree::create_root(Contents::Memory, 0, Some(image.path()), top);
-            Source::Tree { top: below(top, &path, false)?, _image: Some(image) }
+            let top = Permissions::root_owned(0o755);
+            let top = Tree::create_root(Backing::Memory, 0, Some(image.path()), top);
+            Source::Tree { root: subdirectory(top, &path, false)?, _image: Some(image) }
         }
         MountSource::Memory(volume, path) => {
-            Source::Tree { top: below(volume.0, &path, true)?, _image: None }
+            Source::Tree { root: subdirectory(volume.0, &path, true)?, _image: None }
         }
     };
-    let (parent, name) = at.rsplit_once('/').ok_or(types::ErrorCode::Invalid)?;
-    let parent = make_directories(root, parent)?;
+    let (parent, name) = target.rsplit_once('/').ok_or(types::ErrorCode::Invalid)?;
+    let parent = create_dir_all(root, parent)?;
     // A mount in the place of a link goes where the link leads.
     let base = BaseDirectory::root(root.clone());
-    let found = find(&base, at.trim_start_matches('/'), true)?;
-    let (parent, name) = found.place.unwrap_or((parent, name.to_owned()));
+    let found = resolve(&base, target.trim_start_matches('/'), true)?;
+    let (parent, name) = found.entry.unwrap_or((parent, name.to_owned()));
     parent.mount(&name, Mount::new(source, writable, group))
 }
 
 /// Makes the directory that everybody may write to.
-fn make_temporary(root: &Directory) -> node::Result<()> {
+fn create_tmp(root: &Directory) -> node::Result<()> {
     let base = BaseDirectory::root(root.clone());
     // One that the image has keeps its mode, and a volume its own.
-    if find(&base, TEMPORARY, true)?.node.is_none()
-        && let Directory::Tree(directory, _) = make_directories(root, TEMPORARY)?
+    if resolve(&base, TMP_DIR, true)?.node.is_none()
+        && let Directory::Tree(directory, _) = create_dir_all(root, TMP_DIR)?
     {
         directory.set_mode(0o1777)?;
     }
@@ -362,15 +368,15 @@ fn make_temporary(root: &Directory) -> node::Result<()> {
 }
 
 /// A directory of a tree, made where it is not there if `make`.
-fn below(top: Arc<tree::Directory>, path: &str, make: bool) -> node::Result<Arc<tree::Directory>> {
+fn subdirectory(top: Arc<tree::Directory>, path: &str, create: bool) -> node::Result<Arc<tree::Directory>> {
     let path = path.trim_matches('/');
     if path.is_empty() {
         return Ok(top);
     }
-    let top = Directory::Tree(top, make);
-    let node = match make {
-        true => FileNode::Directory(make_directories(&top, path)?),
-        false => find(&BaseDirectory::root(top), path, true)?.node()?,
+    let top = Directory::Tree(top, create);
+    let node = match create {
+        true => FileNode::Directory(create_dir_all(&top, path)?),
+        false => resolve(&BaseDirectory::root(top), path, true)?.node()?,
     };
     match node {
         FileNode::Directory(Directory::Tree(directory, _)) => Ok(directory),
@@ -383,15 +389,15 @@ impl Drop for Inner {
         let Some(top) = self.top.take() else { return };
         // Many files may have to be removed, for which no guest should wait.
         match tokio::runtime::Handle::try_current() {
-            Ok(runtime) if top.bytes() > 0 => drop(runtime.spawn_blocking(move || drop(top))),
+            Ok(runtime) if top.used_bytes() > 0 => drop(runtime.spawn_blocking(move || drop(top))),
             _ => drop(top),
         }
     }
 }
 
-impl fmt::Debug for Root {
+impl fmt::Debug for ContainerFs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Root").field("bytes", &self.bytes()).finish_non_exhaustive()
+        f.debug_struct("Root").field("bytes", &self.used_bytes()).finish_non_exhaustive()
     }
 }
 
@@ -399,7 +405,7 @@ impl fmt::Debug for Root {
 ///
 /// # Errors
 /// When the disk refuses, as between file systems.
-pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (from.parent(), from.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
@@ -422,13 +428,13 @@ impl Volumes {
     /// The volume of this name, made for the first container. It holds `bytes_max` bytes; none is the
     /// default.
     /// Its files belong to `group`, if one is given.
-    pub(crate) fn volume(&self, name: &str, bytes_max: Option<u64>, group: Option<u32>) -> Volume {
+    pub(crate) fn get_or_create(&self, name: &str, bytes_max: Option<u64>, group: Option<u32>) -> Volume {
         let mut volumes = self.0.lock();
         let mode = if group.is_some() { 0o2777 } else { 0o777 };
-        let top = Permissions { group: group.unwrap_or_default(), ..Permissions::of_root(mode) };
+        let top = Permissions { group: group.unwrap_or_default(), ..Permissions::root_owned(mode) };
         let bytes_max = bytes_max.unwrap_or(MEMORY_BYTES_DEFAULT);
-        let make = || Volume(Tree::create_root(Contents::Memory, bytes_max, None, top));
-        volumes.entry(name.to_owned()).or_insert_with(make).clone()
+        let create = || Volume(Tree::create_root(Backing::Memory, bytes_max, None, top));
+        volumes.entry(name.to_owned()).or_insert_with(create).clone()
     }
 }
 
@@ -440,7 +446,7 @@ impl fmt::Debug for Volumes {
 
 /// A guest's files: what the bindings are implemented for. Without a root it has none.
 pub(crate) struct Files<'a> {
-    pub(crate) root: Option<&'a Root>,
+    pub(crate) root: Option<&'a ContainerFs>,
     /// Its standard streams, which have names in `/dev`.
     pub(crate) cli: &'a mut WasiCliCtx,
     pub(crate) table: &'a mut ResourceTable,

@@ -29,14 +29,14 @@ pub(super) enum FileNode {
 /// A symbolic link.
 pub(super) struct Link {
     pub(super) target: String,
-    pub(super) identity: Identity,
+    pub(super) identity: FileId,
     /// What is known of the link itself.
     pub(super) stat: Mutex<DescriptorStat>,
 }
 
 impl Link {
     /// One that has just been made.
-    pub(super) fn new(target: String, identity: Identity) -> Arc<Self> {
+    pub(super) fn new(target: String, identity: FileId) -> Arc<Self> {
         let data = stat(DescriptorType::SymbolicLink, 1, target.len() as u64, Some(SystemTime::now()));
         Arc::new(Self { target, identity, stat: Mutex::new(data) })
     }
@@ -71,7 +71,7 @@ pub(super) enum File {
 }
 
 /// What is one thing under several names has one identity: a file system and a number in it.
-pub(crate) type Identity = (u64, u64);
+pub(crate) type FileId = (u64, u64);
 
 /// When a file was last read and written, as far as a guest changes it.
 pub(crate) type NewTimes = (Option<SystemTime>, Option<SystemTime>);
@@ -88,7 +88,7 @@ impl FileNode {
         }
     }
 
-    pub(super) fn identity(&self) -> Result<Identity> {
+    pub(super) fn identity(&self) -> Result<FileId> {
         match self {
             Self::Directory(directory) => directory.identity(),
             Self::File(File::Tree(file, _)) => Ok(file.identity()),
@@ -100,11 +100,11 @@ impl FileNode {
     }
 
     /// As `who` sees them.
-    pub(super) fn permissions(&self, who: &Credentials) -> Result<Permissions> {
+    pub(super) fn permissions(&self, credentials: &Credentials) -> Result<Permissions> {
         match self {
-            Self::Directory(directory) => directory.permissions(who),
-            Self::File(file) => file.permissions(who),
-            Self::Link(_) => Ok(Permissions::of_root(0o777)),
+            Self::Directory(directory) => directory.permissions(credentials),
+            Self::File(file) => file.permissions(credentials),
+            Self::Link(_) => Ok(Permissions::root_owned(0o777)),
         }
     }
 
@@ -149,7 +149,7 @@ impl Directory {
             Some(Entry::Directory(directory)) => FileNode::Directory(Self::Tree(directory, writable)),
             Some(Entry::File(file)) => FileNode::File(File::Tree(file, writable)),
             Some(Entry::Link(link)) => FileNode::Link(link),
-            Some(Entry::Mount(mount)) => mount.enter()?,
+            Some(Entry::Mount(mount)) => mount.open_root()?,
         }))
     }
 
@@ -160,24 +160,26 @@ impl Directory {
         }
     }
 
-    pub(super) fn permissions(&self, who: &Credentials) -> Result<Permissions> {
+    pub(super) fn permissions(&self, credentials: &Credentials) -> Result<Permissions> {
         match self {
             Self::Tree(directory, _) => directory.permissions(),
-            Self::Host(directory) => directory.permissions(who),
+            Self::Host(directory) => directory.permissions(credentials),
         }
     }
 
     /// Makes a file where nothing is. Without a `maker` it belongs to root.
-    pub(super) fn create_file(&self, name: &str, maker: Option<&Credentials>) -> Result<File> {
+    pub(super) fn create_file(&self, name: &str, creator: Option<&Credentials>) -> Result<File> {
         match self {
-            Self::Tree(directory, writable) => Ok(File::Tree(directory.create_file(name, maker)?, *writable)),
+            Self::Tree(directory, writable) => {
+                Ok(File::Tree(directory.create_file(name, creator)?, *writable))
+            }
             Self::Host(directory) => Ok(File::Host(Box::new(directory.create_file(name)?))),
         }
     }
 
-    pub(super) fn create_directory(&self, name: &str, maker: Option<&Credentials>) -> Result<()> {
+    pub(super) fn create_directory(&self, name: &str, creator: Option<&Credentials>) -> Result<()> {
         match self {
-            Self::Tree(directory, _) => directory.create_directory(name, maker),
+            Self::Tree(directory, _) => directory.create_directory(name, creator),
             Self::Host(directory) => directory.create_directory(name),
         }
     }
@@ -263,7 +265,7 @@ impl Directory {
         }
     }
 
-    pub(super) fn identity(&self) -> Result<Identity> {
+    pub(super) fn identity(&self) -> Result<FileId> {
         match self {
             Self::Tree(directory, _) => Ok(directory.identity()),
             Self::Host(directory) => directory.identity(),
@@ -280,11 +282,11 @@ impl Directory {
 }
 
 impl File {
-    pub(super) fn permissions(&self, who: &Credentials) -> Result<Permissions> {
+    pub(super) fn permissions(&self, credentials: &Credentials) -> Result<Permissions> {
         match self {
             Self::Tree(file, _) => file.permissions(),
-            Self::Host(file) => Ok(file.permissions(who)),
-            Self::Device(_) | Self::HostDevice(_) => Ok(Permissions::of_root(0o666)),
+            Self::Host(file) => Ok(file.permissions(credentials)),
+            Self::Device(_) | Self::HostDevice(_) => Ok(Permissions::root_owned(0o666)),
         }
     }
 
@@ -297,27 +299,27 @@ impl File {
         }
     }
 
-    pub(super) fn open(&self, write: bool, truncate: bool) -> Result<Open> {
+    pub(super) fn open(&self, write: bool, truncate: bool) -> Result<OpenFile> {
         match self {
-            Self::Tree(file, _) => file.open(write, truncate).map(|open| Open::Tree(Arc::new(open))),
-            Self::Host(file) => file.open(write, truncate).map(|open| Open::Host(Arc::new(open))),
-            Self::Device(device) => Ok(Open::Device(*device)),
-            Self::HostDevice(device) => device.open(write).map(Open::HostDevice),
+            Self::Tree(file, _) => file.open(write, truncate).map(|open| OpenFile::Tree(Arc::new(open))),
+            Self::Host(file) => file.open(write, truncate).map(|open| OpenFile::Host(Arc::new(open))),
+            Self::Device(device) => Ok(OpenFile::Device(*device)),
+            Self::HostDevice(device) => device.open(write).map(OpenFile::HostDevice),
         }
     }
 }
 
 /// A file that somebody reads or writes. Clones are the same one.
 #[derive(Clone)]
-pub(crate) enum Open {
-    Tree(Arc<tree::Open>),
+pub(crate) enum OpenFile {
+    Tree(Arc<tree::OpenFile>),
     Host(Arc<fs::File>),
     Device(Device),
     /// Read and written only by its own methods, which wait without a thread.
     HostDevice(OpenDevice),
 }
 
-impl Open {
+impl OpenFile {
     pub(crate) fn kind(&self) -> DescriptorType {
         match self {
             Self::Tree(_) | Self::Host(_) => DescriptorType::RegularFile,
@@ -326,7 +328,7 @@ impl Open {
     }
 
     /// The standard stream that it stands for, if any.
-    pub(crate) fn standard(&self) -> Option<StandardStream> {
+    pub(crate) fn standard_stream(&self) -> Option<StandardStream> {
         if let Self::Device(Device::Standard(stream)) = self { Some(*stream) } else { None }
     }
 
@@ -336,39 +338,39 @@ impl Open {
     }
 
     /// As many bytes as there are at once; none at the end.
-    pub(crate) fn read(&self, buffer: &mut [u8], at: u64) -> Result<usize> {
+    pub(crate) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         match self {
-            Self::Tree(file) => file.read(buffer, at),
-            Self::Host(file) => Ok(file.read_at(buffer, at)?),
+            Self::Tree(file) => file.read(buffer, offset),
+            Self::Host(file) => Ok(file.read_at(buffer, offset)?),
             Self::Device(device) => device.read(buffer),
             Self::HostDevice(_) => Err(ErrorCode::Unsupported),
         }
     }
 
     /// The same, where nobody has to wait for it.
-    pub(crate) fn read_now(&self, buffer: &mut [u8], at: u64) -> Option<usize> {
+    pub(crate) fn try_read(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
         match self {
-            Self::Tree(file) => file.read_now(buffer, at),
-            Self::Host(file) => super::system::read_now(file, buffer, at),
+            Self::Tree(file) => file.try_read(buffer, offset),
+            Self::Host(file) => super::system::read_now(file, buffer, offset),
             Self::Device(device) => device.read(buffer).ok(),
             Self::HostDevice(_) => None,
         }
     }
 
     /// Writes a little, where it is not likely that anybody has to wait for it.
-    pub(crate) fn write_now(&self, bytes: &[u8], at: Option<u64>) -> Option<Result<()>> {
+    pub(crate) fn try_write(&self, bytes: &[u8], offset: Option<u64>) -> Option<Result<()>> {
         match self {
-            Self::Tree(file) => file.write_now(bytes, at),
+            Self::Tree(file) => file.try_write(bytes, offset),
             Self::Host(_) | Self::HostDevice(_) => None,
             Self::Device(device) => Some(device.write()),
         }
     }
 
     /// Writes everything, at the end of the file where no place is given.
-    pub(crate) fn write(&self, bytes: &[u8], at: Option<u64>) -> Result<()> {
-        match (self, at) {
-            (Self::Tree(file), at) => file.write(bytes, at),
-            (Self::Host(file), Some(at)) => Ok(file.write_all_at(bytes, at)?),
+    pub(crate) fn write(&self, bytes: &[u8], offset: Option<u64>) -> Result<()> {
+        match (self, offset) {
+            (Self::Tree(file), offset) => file.write(bytes, offset),
+            (Self::Host(file), Some(offset)) => Ok(file.write_all_at(bytes, offset)?),
             (Self::Host(file), None) => host::append(file, bytes),
             (Self::Device(device), _) => device.write(),
             (Self::HostDevice(_), _) => Err(ErrorCode::Unsupported),
@@ -400,7 +402,7 @@ impl Open {
         }
     }
 
-    pub(crate) fn identity(&self) -> Result<Identity> {
+    pub(crate) fn identity(&self) -> Result<FileId> {
         match self {
             Self::Tree(file) => Ok(file.identity()),
             Self::Host(file) => {

@@ -10,32 +10,32 @@ use wasmtime_wasi::p2::bindings::filesystem::types::{
     DescriptorFlags, DescriptorStat, DescriptorType, ErrorCode, OpenFlags,
 };
 
-use super::node::{Directory, File, FileNode, Identity, NewTimes, Open, Result};
-use super::path::{BaseDirectory, check_path, find};
+use super::node::{Directory, File, FileId, FileNode, NewTimes, OpenFile, Result};
+use super::path::{BaseDirectory, check_path, resolve};
 use super::permissions::{Credentials, Permissions, READ, WRITE};
 
 /// Names of a directory that are fetched at a time.
-const NAMES_AT_ONCE: usize = 256;
+const BATCH_ENTRIES: usize = 256;
 /// Times that a file is looked for which somebody else makes and removes meanwhile.
 const ATTEMPTS_MAX: usize = 8;
 
 /// Makes identities of files numbers that tell nothing of the host.
-static IDENTITIES: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+static FILE_ID_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// The identity of a file as guests see it: two numbers, of which either will do as an inode number.
-pub(crate) fn hash(identity: Identity) -> (u64, u64) {
-    (IDENTITIES.hash_one(identity), IDENTITIES.hash_one((identity, 0)))
+pub(crate) fn hash(identity: FileId) -> (u64, u64) {
+    (FILE_ID_HASHER.hash_one(identity), FILE_ID_HASHER.hash_one((identity, 0)))
 }
 
 /// What a guest has opened.
 #[derive(Clone)]
 pub(crate) enum FileDescription {
     Directory(BaseDirectory),
-    File { file: Open, read: bool, write: bool },
+    File { file: OpenFile, read: bool, write: bool },
 }
 
 impl FileDescription {
-    pub(crate) fn identity(&self) -> Result<Identity> {
+    pub(crate) fn identity(&self) -> Result<FileId> {
         match self {
             Self::Directory(base) => base.directory.identity(),
             Self::File { file, .. } => file.identity(),
@@ -66,7 +66,7 @@ impl FileDescription {
 }
 
 impl BaseDirectory {
-    pub(crate) fn identity(&self) -> Result<Identity> {
+    pub(crate) fn identity(&self) -> Result<FileId> {
         self.directory.identity()
     }
 
@@ -75,65 +75,70 @@ impl BaseDirectory {
     }
 
     pub(crate) fn create_directory(&self, path: &str) -> Result<()> {
-        let found = find(self, path.trim_end_matches('/'), false)?;
+        let found = resolve(self, path.trim_end_matches('/'), false)?;
         if found.node.is_some() {
             return Err(ErrorCode::Exist);
         }
-        let who = found.who.clone();
+        let credentials = found.credentials.clone();
         let (parent, name) = found.into_writable_entry()?;
-        parent.create_directory(&name, who.as_deref())
+        parent.create_directory(&name, credentials.as_deref())
     }
 
     /// What is known of a file, and which one it is. A link is followed if `follow`.
-    pub(crate) fn stat_at(&self, path: &str, follow: bool) -> Result<(DescriptorStat, Identity)> {
-        let node = find(self, path, follow)?.node()?;
+    pub(crate) fn stat_at(&self, path: &str, follow: bool) -> Result<(DescriptorStat, FileId)> {
+        let node = resolve(self, path, follow)?.node()?;
         Ok((node.stat()?, node.identity()?))
     }
 
     pub(crate) fn set_times_at(&self, path: &str, follow: bool, times: NewTimes) -> Result<()> {
-        let found = find(self, path, follow)?;
-        if let (Some(FileNode::Link(_)), Some((parent, name))) = (&found.node, &found.place) {
+        let found = resolve(self, path, follow)?;
+        if let (Some(FileNode::Link(_)), Some((parent, name))) = (&found.node, &found.entry) {
             return if parent.is_writable() {
                 parent.set_link_times(name, times)
             } else {
                 Err(ErrorCode::ReadOnly)
             };
         }
-        let who = found.who.clone();
+        let credentials = found.credentials.clone();
         let node = found.node()?;
         if !node.is_writable() {
             return Err(ErrorCode::ReadOnly);
         }
-        if let Some(who) = who {
-            let permissions = node.permissions(&who)?;
-            who.check_owner(permissions).or_else(|_| who.check(permissions, WRITE))?;
+        if let Some(credentials) = credentials {
+            let permissions = node.permissions(&credentials)?;
+            credentials.check_owner(permissions).or_else(|_| credentials.check(permissions, WRITE))?;
         }
         node.set_times(times)
     }
 
     /// Who may do what with a file. A link is followed if `follow`.
-    pub(crate) fn permissions(&self, path: &str, follow: bool, who: &Credentials) -> Result<Permissions> {
-        find(self, path, follow)?.node()?.permissions(who)
+    pub(crate) fn permissions(
+        &self,
+        path: &str,
+        follow: bool,
+        credentials: &Credentials,
+    ) -> Result<Permissions> {
+        resolve(self, path, follow)?.node()?.permissions(credentials)
     }
 
     /// Changes the mode of what a path leads to.
-    pub(crate) fn set_mode(&self, path: &str, mode: u32, who: &Credentials) -> Result<()> {
-        let node = find(self, path, true)?.node()?;
+    pub(crate) fn set_mode(&self, path: &str, mode: u32, credentials: &Credentials) -> Result<()> {
+        let node = resolve(self, path, true)?.node()?;
         if !node.is_writable() {
             return Err(ErrorCode::ReadOnly);
         }
-        who.check_owner(node.permissions(who)?)?;
+        credentials.check_owner(node.permissions(credentials)?)?;
         node.set_mode(mode)
     }
 
     /// Gives a file, or a link itself, another name below `to`.
     pub(crate) fn link(&self, old_path: &str, to: &Self, new_path: &str) -> Result<()> {
-        let old = find(self, old_path, false)?;
+        let old = resolve(self, old_path, false)?;
         if matches!(old.node, Some(FileNode::Directory(_))) {
             return Err(ErrorCode::NotPermitted);
         }
         let (old_parent, old_name) = old.into_writable_entry()?;
-        let new = find(to, new_path, false)?;
+        let new = resolve(to, new_path, false)?;
         if new.node.is_some() {
             return Err(ErrorCode::Exist);
         }
@@ -142,7 +147,7 @@ impl BaseDirectory {
     }
 
     pub(crate) fn read_link(&self, path: &str) -> Result<String> {
-        match find(self, path, false)?.node()? {
+        match resolve(self, path, false)?.node()? {
             FileNode::Link(link) if link.target.starts_with('/') && !self.is_root => {
                 Err(ErrorCode::NotPermitted)
             }
@@ -152,21 +157,22 @@ impl BaseDirectory {
     }
 
     pub(crate) fn remove_directory(&self, path: &str) -> Result<()> {
-        let found = find(self, path.trim_end_matches('/'), false)?;
-        let is_there = found.node.is_some();
-        let (parent, name) = found.place_to_clear()?;
-        if is_there { parent.remove_directory(&name) } else { Err(ErrorCode::NoEntry) }
+        let found = resolve(self, path.trim_end_matches('/'), false)?;
+        let exists = found.node.is_some();
+        let (parent, name) = found.into_removable_entry()?;
+        if exists { parent.remove_directory(&name) } else { Err(ErrorCode::NoEntry) }
     }
 
     pub(crate) fn rename(&self, old_path: &str, to: &Self, new_path: &str) -> Result<()> {
-        let (old_parent, old_name) = find(self, old_path.trim_end_matches('/'), false)?.place_to_clear()?;
-        let (parent, name) = find(to, new_path.trim_end_matches('/'), false)?.place_to_clear()?;
+        let (old_parent, old_name) =
+            resolve(self, old_path.trim_end_matches('/'), false)?.into_removable_entry()?;
+        let (parent, name) = resolve(to, new_path.trim_end_matches('/'), false)?.into_removable_entry()?;
         old_parent.rename(&old_name, &parent, &name)
     }
 
     pub(crate) fn create_link(&self, target: &str, path: &str) -> Result<()> {
         check_path(target)?;
-        let found = find(self, path, false)?;
+        let found = resolve(self, path, false)?;
         if found.node.is_some() {
             return Err(ErrorCode::Exist);
         }
@@ -175,12 +181,12 @@ impl BaseDirectory {
     }
 
     pub(crate) fn remove_file(&self, path: &str) -> Result<()> {
-        let found = find(self, path, false)?;
+        let found = resolve(self, path, false)?;
         // A directory, by a path that ends with a slash.
-        if found.place.is_none() && path.ends_with('/') {
+        if found.entry.is_none() && path.ends_with('/') {
             return Err(ErrorCode::IsDirectory);
         }
-        let (parent, name) = found.place_to_clear()?;
+        let (parent, name) = found.into_removable_entry()?;
         parent.remove_file(&name)
     }
 
@@ -188,7 +194,7 @@ impl BaseDirectory {
         &self,
         path: &str,
         follow: bool,
-        how: OpenFlags,
+        open_flags: OpenFlags,
         flags: DescriptorFlags,
     ) -> Result<FileDescription> {
         let synchronous = DescriptorFlags::FILE_INTEGRITY_SYNC
@@ -197,23 +203,24 @@ impl BaseDirectory {
         if flags.intersects(synchronous) {
             return Err(ErrorCode::Unsupported);
         }
-        if how.contains(OpenFlags::DIRECTORY) && how != OpenFlags::DIRECTORY {
+        if open_flags.contains(OpenFlags::DIRECTORY) && open_flags != OpenFlags::DIRECTORY {
             return Err(ErrorCode::Invalid);
         }
-        let (create, exclusive) = (how.contains(OpenFlags::CREATE), how.contains(OpenFlags::EXCLUSIVE));
-        let truncate = how.contains(OpenFlags::TRUNCATE);
+        let (create, exclusive) =
+            (open_flags.contains(OpenFlags::CREATE), open_flags.contains(OpenFlags::EXCLUSIVE));
+        let truncate = open_flags.contains(OpenFlags::TRUNCATE);
         let write = flags.contains(DescriptorFlags::WRITE);
         for _ in 0..ATTEMPTS_MAX {
-            let found = find(self, path, follow && !(create && exclusive))?;
-            let who = found.who.clone();
+            let found = resolve(self, path, follow && !(create && exclusive))?;
+            let credentials = found.credentials.clone();
             let file = match found.node {
                 None if create => {
                     let (parent, name) = found.into_writable_entry()?;
-                    match parent.create_file(&name, who.as_deref()) {
+                    match parent.create_file(&name, credentials.as_deref()) {
                         // Somebody else made it meanwhile.
                         Err(ErrorCode::Exist) if !exclusive => continue,
                         // Whoever makes a file may write it, whatever its mode says.
-                        made => return open_file(&made?, flags, truncate),
+                        created => return open_file(&created?, flags, truncate),
                     }
                 }
                 None => return Err(ErrorCode::NoEntry),
@@ -224,16 +231,19 @@ impl BaseDirectory {
                 }
                 Some(FileNode::Directory(directory)) => {
                     let is_root = self.is_root && directory.identity()? == self.directory.identity()?;
-                    return Ok(FileDescription::Directory(Self { directory, is_root, who }));
+                    return Ok(FileDescription::Directory(Self { directory, is_root, credentials }));
                 }
-                Some(FileNode::File(_)) if how.contains(OpenFlags::DIRECTORY) => {
+                Some(FileNode::File(_)) if open_flags.contains(OpenFlags::DIRECTORY) => {
                     return Err(ErrorCode::NotDirectory);
                 }
                 Some(FileNode::File(file)) => file,
             };
-            if let Some(who) = who {
-                let read = if reads(flags) { READ } else { 0 };
-                who.check(file.permissions(&who)?, read | if write || truncate { WRITE } else { 0 })?;
+            if let Some(credentials) = credentials {
+                let read = if is_readable(flags) { READ } else { 0 };
+                credentials.check(
+                    file.permissions(&credentials)?,
+                    read | if write || truncate { WRITE } else { 0 },
+                )?;
             }
             return open_file(&file, flags, truncate);
         }
@@ -241,21 +251,21 @@ impl BaseDirectory {
     }
 
     /// Its names, from the first.
-    pub(crate) fn list(&self) -> Result<Names> {
-        if let Some(who) = &self.who {
-            who.check(self.directory.permissions(who)?, READ)?;
+    pub(crate) fn list(&self) -> Result<DirStream> {
+        if let Some(credentials) = &self.credentials {
+            credentials.check(self.directory.permissions(credentials)?, READ)?;
         }
-        Names::new(self.directory.clone())
+        DirStream::new(self.directory.clone())
     }
 
     /// Which file has this name in it.
-    pub(crate) fn identity_of(&self, name: &str) -> Result<Identity> {
+    pub(crate) fn identity_of(&self, name: &str) -> Result<FileId> {
         self.directory.look_up(name)?.ok_or(ErrorCode::NoEntry)?.identity()
     }
 }
 
 /// Whether a file is opened to be read: it is, unless only writing is asked for.
-fn reads(flags: DescriptorFlags) -> bool {
+fn is_readable(flags: DescriptorFlags) -> bool {
     flags.contains(DescriptorFlags::READ) || !flags.contains(DescriptorFlags::WRITE)
 }
 
@@ -264,17 +274,21 @@ fn open_file(file: &File, flags: DescriptorFlags, truncate: bool) -> Result<File
     if (write || truncate) && !file.is_writable() {
         return Err(ErrorCode::ReadOnly);
     }
-    Ok(FileDescription::File { file: file.open(write || truncate, truncate)?, read: reads(flags), write })
+    Ok(FileDescription::File {
+        file: file.open(write || truncate, truncate)?,
+        read: is_readable(flags),
+        write,
+    })
 }
 
 /// The names in a directory, a part of them at a time.
-pub(crate) enum Names {
+pub(crate) enum DirStream {
     /// With the last name that was told.
     Tree(Arc<super::tree::Directory>, Option<Arc<str>>),
-    Host(super::host::Names),
+    Host(super::host::ReadDir),
 }
 
-impl Names {
+impl DirStream {
     pub(super) fn new(directory: Directory) -> Result<Self> {
         Ok(match directory {
             Directory::Tree(directory, _) => Self::Tree(directory, None),
@@ -283,17 +297,17 @@ impl Names {
     }
 
     /// The next ones; none at the end.
-    pub(crate) fn fetch(&mut self) -> Result<Vec<(String, DescriptorType)>> {
+    pub(crate) fn next_batch(&mut self) -> Result<Vec<(String, DescriptorType)>> {
         let mut fetched = Vec::new();
         match self {
             Self::Tree(directory, last) => {
-                for (name, kind) in directory.list(last.as_deref(), NAMES_AT_ONCE)? {
+                for (name, kind) in directory.list(last.as_deref(), BATCH_ENTRIES)? {
                     fetched.push((name.as_ref().to_owned(), kind));
                     *last = Some(name);
                 }
             }
             Self::Host(names) => {
-                while fetched.len() < NAMES_AT_ONCE
+                while fetched.len() < BATCH_ENTRIES
                     && let Some(next) = names.next()?
                 {
                     fetched.push(next);

@@ -23,22 +23,22 @@ pub(crate) struct BaseDirectory {
     pub(super) directory: Directory,
     pub(super) is_root: bool,
     /// Who asks; none may do everything.
-    pub(super) who: Option<Arc<Credentials>>,
+    pub(super) credentials: Option<Arc<Credentials>>,
 }
 
 impl BaseDirectory {
     /// The root of a container's files, for the runtime itself: no permission is checked.
     pub(super) fn root(directory: Directory) -> Self {
-        Self { directory, is_root: true, who: None }
+        Self { directory, is_root: true, credentials: None }
     }
 }
 
 /// Where a path leads.
 pub(super) struct ResolvedPath {
     /// The directory and the name that it ends with. None where it ends with a dot, or two.
-    pub(super) place: Option<(Directory, String)>,
+    pub(super) entry: Option<(Directory, String)>,
     pub(super) node: Option<FileNode>,
-    pub(super) who: Option<Arc<Credentials>>,
+    pub(super) credentials: Option<Arc<Credentials>>,
 }
 
 impl ResolvedPath {
@@ -48,20 +48,22 @@ impl ResolvedPath {
 
     /// The place to change, which a guest must be allowed to.
     pub(super) fn into_writable_entry(self) -> Result<(Directory, String)> {
-        let (directory, name) = self.place.ok_or(ErrorCode::Busy)?;
+        let (directory, name) = self.entry.ok_or(ErrorCode::Busy)?;
         if !directory.is_writable() {
             return Err(ErrorCode::ReadOnly);
         }
-        if let Some(who) = &self.who {
-            who.check(directory.permissions(who)?, WRITE | SEARCH)?;
+        if let Some(credentials) = &self.credentials {
+            credentials.check(directory.permissions(credentials)?, WRITE | SEARCH)?;
         }
         Ok((directory, name))
     }
 
     /// The same, to take away what is there.
-    pub(super) fn place_to_clear(self) -> Result<(Directory, String)> {
-        if let (Some(who), Some((directory, _)), Some(node)) = (&self.who, &self.place, &self.node) {
-            who.check_sticky(directory.permissions(who)?, node.permissions(who)?)?;
+    pub(super) fn into_removable_entry(self) -> Result<(Directory, String)> {
+        if let (Some(credentials), Some((directory, _)), Some(node)) =
+            (&self.credentials, &self.entry, &self.node)
+        {
+            credentials.check_sticky(directory.permissions(credentials)?, node.permissions(credentials)?)?;
         }
         self.into_writable_entry()
     }
@@ -69,7 +71,7 @@ impl ResolvedPath {
 
 /// Follows `path`; also through a link at its end if `follow`. A last name that leads to nothing is no
 /// error: something may be made there.
-pub(super) fn find(base: &BaseDirectory, path: &str, follow: bool) -> Result<ResolvedPath> {
+pub(super) fn resolve(base: &BaseDirectory, path: &str, follow: bool) -> Result<ResolvedPath> {
     if path.is_empty() {
         return Err(ErrorCode::NoEntry);
     }
@@ -78,15 +80,15 @@ pub(super) fn find(base: &BaseDirectory, path: &str, follow: bool) -> Result<Res
     }
     check_path(path)?;
     // The directories from the base to where the walk is, and the names that are left, the next last.
-    let mut way = vec![base.directory.clone()];
+    let mut stack = vec![base.directory.clone()];
     let mut rest: Vec<Cow<'_, str>> = path.rsplit('/').map(Cow::Borrowed).collect();
     let mut links = 0;
     while let Some(name) = rest.pop() {
-        let here = &way[way.len() - 1];
+        let current = &stack[stack.len() - 1];
         match &*name {
             "" | "." => continue,
-            ".." if way.len() > 1 => {
-                way.pop();
+            ".." if stack.len() > 1 => {
+                stack.pop();
                 continue;
             }
             ".." if base.is_root => continue,
@@ -94,10 +96,10 @@ pub(super) fn find(base: &BaseDirectory, path: &str, follow: bool) -> Result<Res
             name if name.len() > NAME_BYTES_MAX => return Err(ErrorCode::NameTooLong),
             _ => {}
         }
-        if let Some(who) = &base.who {
-            who.check(here.permissions(who)?, SEARCH)?;
+        if let Some(credentials) = &base.credentials {
+            credentials.check(current.permissions(credentials)?, SEARCH)?;
         }
-        let node = here.look_up(&name)?;
+        let node = current.look_up(&name)?;
         let is_last = rest.is_empty();
         match node {
             Some(FileNode::Link(link)) if follow || !is_last => {
@@ -110,31 +112,35 @@ pub(super) fn find(base: &BaseDirectory, path: &str, follow: bool) -> Result<Res
                     if !base.is_root {
                         return Err(ErrorCode::NotPermitted);
                     }
-                    way.truncate(1);
+                    stack.truncate(1);
                 }
                 rest.extend(link.target.rsplit('/').map(|name| Cow::Owned(name.to_owned())));
             }
             node if is_last => {
-                let place = Some((here.clone(), name.into_owned()));
-                return Ok(ResolvedPath { place, node, who: base.who.clone() });
+                let entry = Some((current.clone(), name.into_owned()));
+                return Ok(ResolvedPath { entry, node, credentials: base.credentials.clone() });
             }
-            Some(FileNode::Directory(directory)) => way.push(directory),
+            Some(FileNode::Directory(directory)) => stack.push(directory),
             Some(_) => return Err(ErrorCode::NotDirectory),
             None => return Err(ErrorCode::NoEntry),
         }
     }
-    Ok(ResolvedPath { place: None, node: way.pop().map(FileNode::Directory), who: base.who.clone() })
+    Ok(ResolvedPath {
+        entry: None,
+        node: stack.pop().map(FileNode::Directory),
+        credentials: base.credentials.clone(),
+    })
 }
 
 /// The directory at an absolute path, made where it is not there.
-pub(super) fn make_directories(root: &Directory, path: &str) -> Result<Directory> {
+pub(super) fn create_dir_all(root: &Directory, path: &str) -> Result<Directory> {
     let base = BaseDirectory::root(root.clone());
     let path = path.trim_matches('/');
     let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
     let mut directory = root.clone();
     for end in ends.filter(|end| *end > 0) {
-        let mut found = find(&base, &path[..end], true)?;
-        if let (None, Some((parent, name))) = (&found.node, &found.place) {
+        let mut found = resolve(&base, &path[..end], true)?;
+        if let (None, Some((parent, name))) = (&found.node, &found.entry) {
             parent.create_directory(name, None)?;
             found.node = parent.look_up(name)?;
         }

@@ -15,7 +15,7 @@ pub(super) const SEARCH: u32 = 1;
 /// Only its owner removes a file from a directory with this bit.
 const STICKY: u32 = 0o1000;
 /// What is made in a directory with this bit belongs to the directory's group.
-const SET_GROUP: u32 = 0o2000;
+const SETGID: u32 = 0o2000;
 
 /// Who the programs of a container are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,14 +44,14 @@ impl Credentials {
     ///
     /// # Errors
     /// [`ErrorCode::Access`].
-    pub(super) fn check(&self, of: Permissions, bits: u32) -> Result<()> {
-        let is_in_group = || of.group == self.group || self.groups.contains(&of.group);
-        let shift = match of.user == self.user {
+    pub(super) fn check(&self, file: Permissions, bits: u32) -> Result<()> {
+        let is_in_group = || file.group == self.group || self.groups.contains(&file.group);
+        let shift = match file.user == self.user {
             true => 6,
             false if is_in_group() => 3,
             false => 0,
         };
-        if self.is_root() || (of.mode >> shift) & bits == bits { Ok(()) } else { Err(ErrorCode::Access) }
+        if self.is_root() || (file.mode >> shift) & bits == bits { Ok(()) } else { Err(ErrorCode::Access) }
     }
 
     /// Checks that a file may be removed from its directory, as far as that is sticky.
@@ -65,26 +65,26 @@ impl Credentials {
     }
 
     /// Checks that the mode of a file may be changed.
-    pub(super) fn check_owner(&self, of: Permissions) -> Result<()> {
-        if self.is_root() || of.user == self.user { Ok(()) } else { Err(ErrorCode::NotPermitted) }
+    pub(super) fn check_owner(&self, file: Permissions) -> Result<()> {
+        if self.is_root() || file.user == self.user { Ok(()) } else { Err(ErrorCode::NotPermitted) }
     }
 }
 
 impl Permissions {
     /// What is made by the runtime, or by root.
-    pub(super) const fn of_root(mode: u32) -> Self {
+    pub(super) const fn root_owned(mode: u32) -> Self {
         Self { mode, user: ROOT, group: ROOT }
     }
 
     /// Those of something that is made in a directory with these ones, by `maker`; none is root. The mode is what
     /// programs get with a umask of 022.
-    pub(super) fn of_new(self, maker: Option<&Credentials>, is_directory: bool) -> Self {
-        let (user, group) = maker.map_or((ROOT, ROOT), |maker| (maker.user, maker.group));
+    pub(super) fn for_new_entry(self, creator: Option<&Credentials>, is_directory: bool) -> Self {
+        let (user, group) = creator.map_or((ROOT, ROOT), |creator| (creator.user, creator.group));
         let mode = if is_directory { 0o755 } else { 0o644 };
-        if self.mode & SET_GROUP == 0 {
+        if self.mode & SETGID == 0 {
             return Self { mode, user, group };
         }
-        Self { mode: if is_directory { mode | SET_GROUP } else { mode }, user, group: self.group }
+        Self { mode: if is_directory { mode | SETGID } else { mode }, user, group: self.group }
     }
 }
 
@@ -97,16 +97,16 @@ mod tests {
     #[test]
     fn the_first_class_that_fits_decides() {
         let ann = Credentials { user: ANN, group: 50, groups: vec![7] };
-        let of = |mode, user, group| Permissions { mode, user, group };
+        let file = |mode, user, group| Permissions { mode, user, group };
         for (permissions, bits, allowed) in [
-            (of(0o600, ANN, 0), READ | WRITE, true),
-            (of(0o077, ANN, 50), READ, false),
-            (of(0o040, 0, 50), READ, true),
-            (of(0o040, 0, 7), READ, true),
-            (of(0o040, 0, 8), READ, false),
-            (of(0o707, 0, 7), READ, false),
-            (of(0o701, 0, 0), SEARCH, true),
-            (of(0o701, 0, 0), READ | SEARCH, false),
+            (file(0o600, ANN, 0), READ | WRITE, true),
+            (file(0o077, ANN, 50), READ, false),
+            (file(0o040, 0, 50), READ, true),
+            (file(0o040, 0, 7), READ, true),
+            (file(0o040, 0, 8), READ, false),
+            (file(0o707, 0, 7), READ, false),
+            (file(0o701, 0, 0), SEARCH, true),
+            (file(0o701, 0, 0), READ | SEARCH, false),
         ] {
             assert_eq!(ann.check(permissions, bits).is_ok(), allowed, "{permissions:?}");
             assert!(Credentials::default().check(permissions, bits).is_ok(), "root");
@@ -116,19 +116,19 @@ mod tests {
     #[test]
     fn in_a_sticky_directory_everybody_removes_what_is_theirs() {
         let ann = Credentials { user: ANN, ..Credentials::default() };
-        let directory = Permissions::of_root(0o1777);
+        let directory = Permissions::root_owned(0o1777);
         assert!(ann.check_sticky(directory, Permissions { user: ANN, ..directory }).is_ok());
         assert_eq!(ann.check_sticky(directory, directory), Err(ErrorCode::NotPermitted));
-        assert!(ann.check_sticky(Permissions::of_root(0o777), directory).is_ok());
+        assert!(ann.check_sticky(Permissions::root_owned(0o777), directory).is_ok());
     }
 
     #[test]
     fn a_volumes_group_is_that_of_its_files() {
         let ann = Credentials { user: ANN, group: 50, groups: vec![7] };
         let volume = Permissions { mode: 0o2777, user: 0, group: 7 };
-        assert_eq!(volume.of_new(Some(&ann), false), Permissions { mode: 0o644, user: ANN, group: 7 });
-        assert_eq!(volume.of_new(Some(&ann), true), Permissions { mode: 0o2755, user: ANN, group: 7 });
-        let new = Permissions::of_root(0o755).of_new(Some(&ann), true);
+        assert_eq!(volume.for_new_entry(Some(&ann), false), Permissions { mode: 0o644, user: ANN, group: 7 });
+        assert_eq!(volume.for_new_entry(Some(&ann), true), Permissions { mode: 0o2755, user: ANN, group: 7 });
+        let new = Permissions::root_owned(0o755).for_new_entry(Some(&ann), true);
         assert_eq!(new, Permissions { mode: 0o755, user: ANN, group: 50 });
     }
 }

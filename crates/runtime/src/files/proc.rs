@@ -33,8 +33,8 @@ impl MountTable {
         Arc::new(Self(Mutex::new(vec![("/".to_owned(), "overlay", is_root_writable)])))
     }
 
-    pub(super) fn add(&self, at: String, file_system: &'static str, writable: bool) {
-        self.0.lock().push((at, file_system, writable));
+    pub(super) fn add(&self, target: String, file_system: &'static str, writable: bool) {
+        self.0.lock().push((target, file_system, writable));
     }
 
     /// One line for each mount, those that others are mounted in first.
@@ -42,10 +42,10 @@ impl MountTable {
         let mut rows = self.0.lock();
         rows.sort_unstable();
         let mut table = String::new();
-        for (at, kind, writable) in rows.iter() {
+        for (target, kind, writable) in rows.iter() {
             let options = if *writable { "rw" } else { "ro" };
             // Writing to a String cannot fail.
-            let _ = writeln!(table, "{kind} {} {kind} {options} 0 0", escape(at));
+            let _ = writeln!(table, "{kind} {} {kind} {options} 0 0", escape(target));
         }
         table
     }
@@ -65,8 +65,8 @@ pub(super) fn directory(mounts: Arc<MountTable>, sysctls: HashMap<String, String
 }
 
 /// The type of Linux's file systems that behaves most like it.
-pub(super) fn file_system(what: &MountSource) -> &'static str {
-    match what {
+pub(super) fn fs_type(source: &MountSource) -> &'static str {
+    match source {
         MountSource::Directory(_) | MountSource::File(_) => "hostfs",
         MountSource::Text(_) | MountSource::Memory(..) => "tmpfs",
         MountSource::Device(_) | MountSource::HostDevice(_) => "devtmpfs",
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn the_table_is_sorted_and_has_escapes() {
         let table = MountTable::new(false);
-        table.add("/my data".to_owned(), file_system(&MountSource::Directory("/x".into())), false);
+        table.add("/my data".to_owned(), fs_type(&MountSource::Directory("/x".into())), false);
         table.add("/cache".to_owned(), "tmpfs", true);
         let expected =
             "overlay / overlay ro 0 0\ntmpfs /cache tmpfs rw 0 0\nhostfs /my\\040data hostfs ro 0 0\n";

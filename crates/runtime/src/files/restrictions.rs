@@ -10,9 +10,9 @@ use super::MountFailed;
 use super::device::Device;
 use super::host::{Mount, Source};
 use super::node::{Directory, File, FileNode, Result};
-use super::path::{BaseDirectory, find, is_within};
+use super::path::{BaseDirectory, is_within, resolve};
 use super::permissions::Permissions;
-use super::tree::{Contents, Tree};
+use super::tree::{Backing, Tree};
 use super::types::ErrorCode;
 
 /// Absolute paths that a container may not read, or not write.
@@ -33,16 +33,16 @@ impl Restrictions<'_> {
         let masked = self.masked.iter().map(|path| (path, masked as Cover));
         for (path, cover) in read_only.chain(masked) {
             if !generated.is_some_and(|generated| is_within(path, generated)) {
-                mount_over(root, path, cover).map_err(|why| MountFailed { at: path.clone(), why })?;
+                mount_over(root, path, cover).map_err(|code| MountFailed { target: path.clone(), code })?;
             }
         }
         Ok(())
     }
 
     /// The masked paths that are wanted.
-    pub(super) fn masks(self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+    pub(super) fn masks(self, predicate: impl Fn(&str) -> bool) -> Vec<String> {
         let masks = self.masked.iter().map(|mask| mask.trim_end_matches('/'));
-        masks.filter(|mask| !mask.is_empty() && is_wanted(mask)).map(str::to_owned).collect()
+        masks.filter(|mask| !mask.is_empty() && predicate(mask)).map(str::to_owned).collect()
     }
 }
 
@@ -50,20 +50,20 @@ impl Restrictions<'_> {
 type Cover = fn(FileNode) -> Option<Arc<Mount>>;
 
 fn mount_over(root: &Directory, path: &str, cover: Cover) -> Result<()> {
-    let found = match find(&BaseDirectory::root(root.clone()), path.trim_matches('/'), true) {
+    let found = match resolve(&BaseDirectory::root(root.clone()), path.trim_matches('/'), true) {
         Err(ErrorCode::NoEntry | ErrorCode::NotDirectory) => return Ok(()),
         found => found?,
     };
     let Some(mount) = found.node.and_then(cover) else { return Ok(()) };
-    let (parent, name) = found.place.ok_or(ErrorCode::Invalid)?;
+    let (parent, name) = found.entry.ok_or(ErrorCode::Invalid)?;
     parent.mount(&name, mount)
 }
 
 fn masked(node: FileNode) -> Option<Arc<Mount>> {
     match node {
         FileNode::Directory(_) => {
-            let top = Tree::create_root(Contents::Memory, 0, None, Permissions::of_root(0o555));
-            Some(Mount::new(Source::Tree { top, _image: None }, false, None))
+            let root = Tree::create_root(Backing::Memory, 0, None, Permissions::root_owned(0o555));
+            Some(Mount::new(Source::Tree { root, _image: None }, false, None))
         }
         FileNode::File(_) => Some(Mount::new(Source::Device(Device::Null), true, None)),
         FileNode::Link(_) => None,
@@ -75,8 +75,8 @@ fn read_only(node: FileNode) -> Option<Arc<Mount>> {
         return None;
     }
     match node {
-        FileNode::Directory(Directory::Tree(top, _)) => {
-            Some(Mount::new(Source::Tree { top, _image: None }, false, None))
+        FileNode::Directory(Directory::Tree(root, _)) => {
+            Some(Mount::new(Source::Tree { root, _image: None }, false, None))
         }
         FileNode::Directory(Directory::Host(directory)) => Some(directory.read_only(None)),
         FileNode::File(File::Tree(file, _)) => Some(Mount::new(Source::Text(file), false, None)),

@@ -9,31 +9,31 @@ use wasmtime_wasi::p2::{
 };
 use wasmtime_wasi::runtime::{AbortOnDropJoinHandle, spawn, spawn_blocking};
 
-use super::node::{Open, Result};
+use super::node::{OpenFile, Result};
 
 /// Bytes that are read or written at a time, which the runtime holds for a stream.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Reads at most `size` bytes; none at the end.
-pub(super) fn read(file: &Open, at: u64, size: usize) -> Result<Bytes> {
+pub(super) fn read(file: &OpenFile, offset: u64, size: usize) -> Result<Bytes> {
     let mut chunk = BytesMut::zeroed(size.min(CHUNK_BYTES));
-    let count = file.read(&mut chunk, at)?;
+    let count = file.read(&mut chunk, offset)?;
     chunk.truncate(count);
     Ok(chunk.freeze())
 }
 
 /// The same where the bytes are at hand.
-pub(super) fn read_now(file: &Open, at: u64, size: usize) -> Option<Bytes> {
+pub(super) fn try_read(file: &OpenFile, offset: u64, size: usize) -> Option<Bytes> {
     let mut chunk = BytesMut::zeroed(size.min(CHUNK_BYTES));
-    let count = file.read_now(&mut chunk, at)?;
+    let count = file.try_read(&mut chunk, offset)?;
     chunk.truncate(count);
     Some(chunk.freeze())
 }
 
-impl Open {
+impl OpenFile {
     /// What is in the file from this byte on.
-    pub(crate) fn reader(self, at: u64) -> DynInputStream {
-        Box::new(Reader::new(self, at))
+    pub(crate) fn reader(self, offset: u64) -> DynInputStream {
+        Box::new(Reader::new(self, offset))
     }
 
     /// Writes to the end of the file, wherever that is.
@@ -43,12 +43,12 @@ impl Open {
 }
 
 pub(super) struct Reader {
-    file: Open,
-    at: u64,
-    state: Reading,
+    file: OpenFile,
+    offset: u64,
+    state: ReadState,
 }
 
-enum Reading {
+enum ReadState {
     Idle,
     Waiting(AbortOnDropJoinHandle<Result<Bytes>>),
     Done(Result<Bytes>),
@@ -56,16 +56,16 @@ enum Reading {
 }
 
 impl Reader {
-    pub(super) fn new(file: Open, at: u64) -> Self {
-        Self { file, at, state: Reading::Idle }
+    pub(super) fn new(file: OpenFile, offset: u64) -> Self {
+        Self { file, offset, state: ReadState::Idle }
     }
 
     fn start(&mut self, size: usize) {
-        let (file, at) = (self.file.clone(), self.at);
-        self.state = match (file.host_device(), read_now(&file, at, size)) {
-            (Some(device), _) => Reading::Waiting(spawn(device.read(size.min(CHUNK_BYTES)))),
-            (None, Some(chunk)) => Reading::Done(Ok(chunk)),
-            (None, None) => Reading::Waiting(spawn_blocking(move || read(&file, at, size))),
+        let (file, offset) = (self.file.clone(), self.offset);
+        self.state = match (file.host_device(), try_read(&file, offset, size)) {
+            (Some(device), _) => ReadState::Waiting(spawn(device.read(size.min(CHUNK_BYTES)))),
+            (None, Some(chunk)) => ReadState::Done(Ok(chunk)),
+            (None, None) => ReadState::Waiting(spawn_blocking(move || read(&file, offset, size))),
         };
     }
 }
@@ -73,11 +73,11 @@ impl Reader {
 #[async_trait]
 impl Pollable for Reader {
     async fn ready(&mut self) {
-        if matches!(self.state, Reading::Idle) {
+        if matches!(self.state, ReadState::Idle) {
             self.start(CHUNK_BYTES);
         }
-        if let Reading::Waiting(reading) = &mut self.state {
-            self.state = Reading::Done(reading.await);
+        if let ReadState::Waiting(reading) = &mut self.state {
+            self.state = ReadState::Done(reading.await);
         }
     }
 }
@@ -85,23 +85,23 @@ impl Pollable for Reader {
 #[async_trait]
 impl InputStream for Reader {
     fn read(&mut self, size: usize) -> StreamResult<Bytes> {
-        if matches!(self.state, Reading::Idle) && size > 0 {
+        if matches!(self.state, ReadState::Idle) && size > 0 {
             self.start(size);
         }
         match &mut self.state {
-            Reading::Idle | Reading::Waiting(_) => {}
-            Reading::Closed => return Err(StreamError::Closed),
-            Reading::Done(Ok(chunk)) if !chunk.is_empty() => {
+            ReadState::Idle | ReadState::Waiting(_) => {}
+            ReadState::Closed => return Err(StreamError::Closed),
+            ReadState::Done(Ok(chunk)) if !chunk.is_empty() => {
                 let taken = chunk.split_to(size.min(chunk.len()));
-                self.at += taken.len() as u64;
+                self.offset += taken.len() as u64;
                 if chunk.is_empty() {
-                    self.state = Reading::Idle;
+                    self.state = ReadState::Idle;
                 }
                 return Ok(taken);
             }
-            Reading::Done(ended) => {
+            ReadState::Done(ended) => {
                 let ended = ended.as_ref().err().copied();
-                self.state = Reading::Closed;
+                self.state = ReadState::Closed;
                 return Err(
                     ended.map_or(StreamError::Closed, |code| StreamError::LastOperationFailed(code.into()))
                 );
@@ -112,7 +112,7 @@ impl InputStream for Reader {
 
     async fn blocking_read(&mut self, size: usize) -> StreamResult<Bytes> {
         // What is asked for is read at once, instead of a whole chunk before.
-        if matches!(self.state, Reading::Idle) && size > 0 {
+        if matches!(self.state, ReadState::Idle) && size > 0 {
             self.start(size);
         }
         self.ready().await;
@@ -120,7 +120,7 @@ impl InputStream for Reader {
     }
 
     async fn cancel(&mut self) {
-        if let Reading::Waiting(reading) = std::mem::replace(&mut self.state, Reading::Closed)
+        if let ReadState::Waiting(reading) = std::mem::replace(&mut self.state, ReadState::Closed)
             // A device may never answer.
             && self.file.host_device().is_none()
         {
@@ -130,13 +130,13 @@ impl InputStream for Reader {
 }
 
 pub(super) struct Writer {
-    file: Open,
+    file: OpenFile,
     /// None at the end of the file, wherever that is.
-    at: Option<u64>,
-    state: Writing,
+    offset: Option<u64>,
+    state: WriteState,
 }
 
-enum Writing {
+enum WriteState {
     Idle,
     Waiting(AbortOnDropJoinHandle<Result<()>>),
     Failed(ErrorCode),
@@ -144,17 +144,17 @@ enum Writing {
 }
 
 impl Writer {
-    pub(super) fn new(file: Open, at: Option<u64>) -> Self {
-        Self { file, at, state: Writing::Idle }
+    pub(super) fn new(file: OpenFile, offset: Option<u64>) -> Self {
+        Self { file, offset, state: WriteState::Idle }
     }
 
     /// Tells an error once.
     fn check(&mut self) -> StreamResult<()> {
         match self.state {
-            Writing::Idle | Writing::Waiting(_) => Ok(()),
-            Writing::Closed => Err(StreamError::Closed),
-            Writing::Failed(code) => {
-                self.state = Writing::Closed;
+            WriteState::Idle | WriteState::Waiting(_) => Ok(()),
+            WriteState::Closed => Err(StreamError::Closed),
+            WriteState::Failed(code) => {
+                self.state = WriteState::Closed;
                 Err(StreamError::LastOperationFailed(code.into()))
             }
         }
@@ -164,10 +164,10 @@ impl Writer {
 #[async_trait]
 impl Pollable for Writer {
     async fn ready(&mut self) {
-        if let Writing::Waiting(writing) = &mut self.state {
+        if let WriteState::Waiting(writing) = &mut self.state {
             self.state = match writing.await {
-                Ok(()) => Writing::Idle,
-                Err(code) => Writing::Failed(code),
+                Ok(()) => WriteState::Idle,
+                Err(code) => WriteState::Failed(code),
             };
         }
     }
@@ -177,19 +177,19 @@ impl Pollable for Writer {
 impl OutputStream for Writer {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
         self.check()?;
-        if matches!(self.state, Writing::Waiting(_)) || bytes.len() > CHUNK_BYTES {
+        if matches!(self.state, WriteState::Waiting(_)) || bytes.len() > CHUNK_BYTES {
             return Err(StreamError::trap("write without a permit"));
         }
-        let (file, at) = (self.file.clone(), self.at);
-        if let Some(at) = &mut self.at {
-            *at += bytes.len() as u64;
+        let (file, offset) = (self.file.clone(), self.offset);
+        if let Some(offset) = &mut self.offset {
+            *offset += bytes.len() as u64;
         }
-        self.state = match file.write_now(&bytes, at) {
-            Some(Ok(())) => Writing::Idle,
-            Some(Err(code)) => Writing::Failed(code),
-            None => Writing::Waiting(match file.host_device() {
+        self.state = match file.try_write(&bytes, offset) {
+            Some(Ok(())) => WriteState::Idle,
+            Some(Err(code)) => WriteState::Failed(code),
+            None => WriteState::Waiting(match file.host_device() {
                 Some(device) => spawn(device.write(bytes)),
-                None => spawn_blocking(move || file.write(&bytes, at)),
+                None => spawn_blocking(move || file.write(&bytes, offset)),
             }),
         };
         Ok(())
@@ -201,12 +201,12 @@ impl OutputStream for Writer {
 
     fn check_write(&mut self) -> StreamResult<usize> {
         self.check()?;
-        Ok(if matches!(self.state, Writing::Waiting(_)) { 0 } else { CHUNK_BYTES })
+        Ok(if matches!(self.state, WriteState::Waiting(_)) { 0 } else { CHUNK_BYTES })
     }
 
     async fn cancel(&mut self) {
         // What was written is in the file, although nobody waited for it.
-        if let Writing::Waiting(writing) = std::mem::replace(&mut self.state, Writing::Closed) {
+        if let WriteState::Waiting(writing) = std::mem::replace(&mut self.state, WriteState::Closed) {
             let _ = writing.await;
         }
     }

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use super::types::{DescriptorType, ErrorCode};
 use tempfile::TempDir;
 
-use super::node::{File, Open};
+use super::node::{File, OpenFile};
 use super::*;
 
 /// A folder of the host, and containers whose files are in it.
@@ -28,7 +28,7 @@ impl Host {
         let directories = &["/srv/app"];
         let layout = Layout {
             image: None,
-            folder: &folder,
+            upper_dir: &folder,
             bytes_max,
             writable,
             directories,
@@ -39,37 +39,37 @@ impl Host {
             credentials: Credentials::default(),
             image_owner: (0, 0),
         };
-        Guest::of(&Root::new(layout).unwrap_or_else(|failed| panic!("{failed:?}")))
+        Guest::of(&ContainerFs::new(layout).unwrap_or_else(|failed| panic!("{failed:?}")))
     }
 }
 
-fn mounted(at: &str, what: MountSource, writable: bool) -> MountPoint {
-    MountPoint { at: at.to_owned(), what, writable, group: None }
+fn mounted(at: &str, source: MountSource, writable: bool) -> MountPoint {
+    MountPoint { target: at.to_owned(), source, writable, group: None }
 }
 
 /// What a guest does, from the directory that it has.
-struct Guest(BaseDirectory, Option<Root>);
+struct Guest(BaseDirectory, Option<ContainerFs>);
 
 impl Guest {
-    fn of(root: &Root) -> Self {
+    fn of(root: &ContainerFs) -> Self {
         Self(root.base(), Some(root.clone()))
     }
 
     fn at(&self, path: &str) -> Self {
-        match find(&self.0, path, true).and_then(path::ResolvedPath::node) {
+        match resolve(&self.0, path, true).and_then(path::ResolvedPath::node) {
             Ok(FileNode::Directory(directory)) => {
-                Self(BaseDirectory { directory, is_root: false, who: None }, self.1.clone())
+                Self(BaseDirectory { directory, is_root: false, credentials: None }, self.1.clone())
             }
             _ => panic!("no directory {path}"),
         }
     }
 
     fn place(&self, path: &str) -> node::Result<(Directory, String)> {
-        find(&self.0, path, false)?.into_writable_entry()
+        resolve(&self.0, path, false)?.into_writable_entry()
     }
 
-    fn open(&self, path: &str, write: bool) -> node::Result<Open> {
-        let found = find(&self.0, path, true)?;
+    fn open(&self, path: &str, write: bool) -> node::Result<OpenFile> {
+        let found = resolve(&self.0, path, true)?;
         let file = match found.node {
             None if write => {
                 let (parent, name) = found.into_writable_entry()?;
@@ -103,7 +103,7 @@ impl Guest {
         parent.create_link(&name, target)
     }
 
-    fn second(&self, old: &str, new: &str) -> node::Result<()> {
+    fn hard_link(&self, old: &str, new: &str) -> node::Result<()> {
         let ((from, old), (to, new)) = (self.place(old)?, self.place(new)?);
         to.link(&new, &from, &old)
     }
@@ -124,7 +124,7 @@ impl Guest {
     }
 }
 
-fn read(file: &Open) -> node::Result<String> {
+fn read(file: &OpenFile) -> node::Result<String> {
     let mut buffer = vec![0; 100];
     let count = file.read(&mut buffer, 0)?;
     Ok(String::from_utf8_lossy(&buffer[..count]).into_owned())
@@ -135,10 +135,10 @@ fn names_behave_as_on_any_system() {
     let host = Host::new();
     let guest = host.container(1000, true, Vec::new());
     guest.write("tmp/a", "one").unwrap();
-    guest.second("tmp/a", "srv/b").unwrap();
+    guest.hard_link("tmp/a", "srv/b").unwrap();
     guest.write("srv/b", "two").unwrap();
     assert_eq!(guest.read("tmp/a"), Ok("two".to_owned()));
-    assert_eq!(find(&guest.0, "tmp/a", true).unwrap().node().unwrap().stat().unwrap().link_count, 2);
+    assert_eq!(resolve(&guest.0, "tmp/a", true).unwrap().node().unwrap().stat().unwrap().link_count, 2);
 
     guest.make("tmp/d").unwrap();
     assert_eq!(guest.make("tmp/d"), Err(ErrorCode::Exist));
@@ -199,17 +199,17 @@ fn an_image_is_shared_and_stays_as_it_is() {
     symlink("etc/conf", image.join("conf")).unwrap();
     let guests = ["one", "two"].map(|name| {
         let top = Tree::create_root(
-            Contents::Disk(host.path(name)),
+            Backing::Disk(host.path(name)),
             1000,
             Some(&image),
-            Permissions::of_root(0o755),
+            Permissions::root_owned(0o755),
         );
         Guest(BaseDirectory::root(Directory::Tree(top, true)), None)
     });
     let reading = guests[0].open("etc/conf", false).unwrap();
     assert_eq!(read(&reading), Ok("image's".to_owned()));
     assert!(!host.path("one").exists(), "nothing is copied to be read");
-    let Ok(FileNode::File(file)) = find(&guests[0].0, "conf", true).unwrap().node() else { panic!() };
+    let Ok(FileNode::File(file)) = resolve(&guests[0].0, "conf", true).unwrap().node() else { panic!() };
     file.open(true, false).unwrap().write(b" and mine", None).unwrap();
     assert_eq!(read(&reading), Ok("image's and mine".to_owned()), "who has it open sees it too");
     guests[0].remove_directory("etc/deep").unwrap();
@@ -224,7 +224,7 @@ fn an_image_is_shared_and_stays_as_it_is() {
 fn what_is_written_is_counted_and_given_back() {
     let host = Host::new();
     let guest = host.container(10, true, Vec::new());
-    let bytes = || guest.1.as_ref().unwrap().bytes();
+    let bytes = || guest.1.as_ref().unwrap().used_bytes();
     guest.write("tmp/a", "12345678").unwrap();
     assert_eq!(guest.write("tmp/b", "123"), Err(ErrorCode::InsufficientSpace));
     let open = guest.open("tmp/b", true).unwrap();
@@ -293,7 +293,7 @@ fn mounts_keep_to_themselves() {
         assert_eq!(guest.write(path, ""), Err(ErrorCode::ReadOnly), "{path}");
     }
     // Not even by the detour of a writable mount.
-    assert_eq!(guest.second("config/key", "data/key"), Err(ErrorCode::ReadOnly));
+    assert_eq!(guest.hard_link("config/key", "data/key"), Err(ErrorCode::ReadOnly));
     assert_eq!(guest.rename("data/deep/key", "data/x"), Err(ErrorCode::Busy));
     assert_eq!(guest.remove("data/deep/key"), Err(ErrorCode::Busy));
     guest.write("data/new", "new").unwrap();
@@ -318,7 +318,7 @@ fn two_mounts_are_two_file_systems() {
     guest.write("one/a", "a").unwrap();
     for to in ["two/a", "tmp/a"] {
         assert_eq!(guest.rename("one/a", to), Err(ErrorCode::CrossDevice));
-        assert_eq!(guest.second("one/a", to), Err(ErrorCode::CrossDevice));
+        assert_eq!(guest.hard_link("one/a", to), Err(ErrorCode::CrossDevice));
     }
 }
 
@@ -329,7 +329,7 @@ fn volumes_in_memory_are_the_pods() {
     let mount = |path: &str, writable| {
         vec![mounted(
             "/cache",
-            MountSource::Memory(volumes.volume("cache", Some(5), None), path.to_owned()),
+            MountSource::Memory(volumes.get_or_create("cache", Some(5), None), path.to_owned()),
             writable,
         )]
     };
@@ -339,7 +339,7 @@ fn volumes_in_memory_are_the_pods() {
     assert_eq!(writer.write("cache/b", "6"), Err(ErrorCode::InsufficientSpace));
     assert_eq!(reader.read("cache/a"), Ok("12345".to_owned()));
     assert_eq!(reader.write("cache/a", ""), Err(ErrorCode::ReadOnly));
-    let Ok(FileNode::File(File::Tree(..))) = find(&reader.0, "cache/a", true).unwrap().node() else {
+    let Ok(FileNode::File(File::Tree(..))) = resolve(&reader.0, "cache/a", true).unwrap().node() else {
         panic!()
     };
     assert!(!host.path("own").exists());

@@ -24,38 +24,38 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
 use super::host::Mount;
-use super::node::{Identity, Link, NewTimes, Result, file_times, stat, stat_of};
+use super::node::{FileId, Link, NewTimes, Result, file_times, stat, stat_of};
 use super::permissions::{Credentials, Permissions};
 use super::quota::Quota;
 
 /// The next tree's number, so that files of different ones are told apart; beyond those of devices.
-static TREES: AtomicU64 = AtomicU64::new(1 << 63);
+static NEXT_DEVICE: AtomicU64 = AtomicU64::new(1 << 63);
 
 /// What of `st_mode` is the mode of a file, and not its type.
 pub(super) const MODE_BITS: u32 = 0o7777;
 /// Bytes of the longest write that is made without changing threads.
-const QUICK_BYTES_MAX: usize = 16 << 10;
+const INLINE_BYTES_MAX: usize = 16 << 10;
 /// One that takes longer has waited for the disk.
-const QUICK_MAX: Duration = Duration::from_millis(1);
+const INLINE_TIME_MAX: Duration = Duration::from_millis(1);
 /// After that so many are made where waiting holds up nobody.
-const SLOW_WRITES: u32 = 1000;
+const OFFLOADED_WRITES: u32 = 1000;
 
 /// What all files of one tree share.
 pub(super) struct Tree {
-    number: u64,
+    device: u64,
     /// The number of the next file.
-    next: AtomicU64,
-    shape: RwLock<()>,
-    contents: Contents,
+    next_inode: AtomicU64,
+    rename_lock: RwLock<()>,
+    backing: Backing,
     quota: Quota,
     /// Small writes that are left to threads which may wait, since one took long.
-    slow: AtomicU32,
+    offloads_left: AtomicU32,
     /// The user and the group of an image's files.
     owner: (u32, u32),
 }
 
 /// Where a tree keeps what its files hold.
-pub(super) enum Contents {
+pub(super) enum Backing {
     /// In numbered files of this folder, which is made for the first.
     Disk(PathBuf),
     Memory,
@@ -65,47 +65,47 @@ impl Tree {
     /// An empty tree, or one of an image's files; its top. Of an image's files only the modes are known: they belong
     /// to `owner`, as the top does.
     pub(super) fn create_root(
-        contents: Contents,
+        backing: Backing,
         bytes_max: u64,
         image: Option<&Path>,
-        top: Permissions,
+        permissions: Permissions,
     ) -> Arc<Directory> {
         let tree = Arc::new(Self {
-            number: TREES.fetch_add(1, Ordering::Relaxed),
-            next: AtomicU64::new(1),
-            shape: RwLock::default(),
-            contents,
+            device: NEXT_DEVICE.fetch_add(1, Ordering::Relaxed),
+            next_inode: AtomicU64::new(1),
+            rename_lock: RwLock::default(),
+            backing,
             quota: Quota::new(bytes_max),
-            slow: AtomicU32::new(0),
-            owner: (top.user, top.group),
+            offloads_left: AtomicU32::new(0),
+            owner: (permissions.user, permissions.group),
         });
-        Directory::new(&tree, image.map(Into::into), top)
+        Directory::new(&tree, image.map(Into::into), permissions)
     }
 
-    fn number(&self) -> u64 {
-        self.next.fetch_add(1, Ordering::Relaxed)
+    fn allocate_inode(&self) -> u64 {
+        self.next_inode.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Where a new file's content goes.
-    fn content(&self) -> Result<Content> {
-        let Contents::Disk(folder) = &self.contents else {
+    fn new_content(&self) -> Result<Content> {
+        let Backing::Disk(dir) = &self.backing else {
             return Ok(Content::Memory { bytes: Vec::new(), modified: SystemTime::now() });
         };
-        let path = folder.join(self.number().to_string());
+        let path = dir.join(self.allocate_inode().to_string());
         let create = || OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path);
         let file = match create() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+                fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
                 create()?
             }
             created => created?,
         };
-        Ok(Content::Stored { path, own: true, open: Some(Arc::new(file)) })
+        Ok(Content::Stored { path, is_owned: true, open: Some(Arc::new(file)) })
     }
 }
 
 /// What the mode of an image's file says, which belongs to `owner`.
-fn of_image(path: &Path, (user, group): (u32, u32)) -> Result<Permissions> {
+fn image_permissions(path: &Path, (user, group): (u32, u32)) -> Result<Permissions> {
     Ok(Permissions { mode: fs::metadata(path)?.mode() & MODE_BITS, user, group })
 }
 
@@ -128,7 +128,7 @@ impl Entry {
         }
     }
 
-    fn is(&self, other: &Self) -> bool {
+    fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Directory(one), Self::Directory(other)) => Arc::ptr_eq(one, other),
             (Self::File(one), Self::File(other)) => Arc::ptr_eq(one, other),
@@ -140,13 +140,13 @@ impl Entry {
 
 pub(crate) struct Directory {
     tree: Arc<Tree>,
-    number: u64,
-    names: Mutex<Names>,
+    inode: u64,
+    state: Mutex<DirectoryState>,
 }
 
-struct Names {
+struct DirectoryState {
     /// The image's directory, until it has been read.
-    unread: Option<Arc<Path>>,
+    unloaded: Option<Arc<Path>>,
     nodes: BTreeMap<Arc<str>, Entry>,
     modified: SystemTime,
     permissions: Permissions,
@@ -154,13 +154,13 @@ struct Names {
     removed: bool,
 }
 
-impl Names {
+impl DirectoryState {
     fn get(&self, name: &str) -> Result<&Entry> {
         self.nodes.get(name).ok_or(ErrorCode::NoEntry)
     }
 
-    fn read(&mut self, tree: &Arc<Tree>) -> Result<()> {
-        let Some(path) = &self.unread else { return Ok(()) };
+    fn load(&mut self, tree: &Arc<Tree>) -> Result<()> {
+        let Some(path) = &self.unloaded else { return Ok(()) };
         let mut nodes = BTreeMap::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
@@ -169,19 +169,19 @@ impl Names {
             let kind = entry.file_type()?;
             let path = entry.path();
             let node = if kind.is_dir() {
-                let permissions = of_image(&path, tree.owner)?;
+                let permissions = image_permissions(&path, tree.owner)?;
                 Entry::Directory(Directory::new(tree, Some(path.into()), permissions))
             } else if kind.is_symlink() {
                 let Ok(target) = fs::read_link(path)?.into_os_string().into_string() else { continue };
-                Entry::Link(Link::new(target, (tree.number, tree.number())))
+                Entry::Link(Link::new(target, (tree.device, tree.allocate_inode())))
             } else {
-                let content = Content::Stored { path, own: false, open: None };
+                let content = Content::Stored { path, is_owned: false, open: None };
                 Entry::File(File::new(tree, content, None))
             };
             nodes.insert(name.into(), node);
         }
         self.nodes = nodes;
-        self.unread = None;
+        self.unloaded = None;
         Ok(())
     }
 }
@@ -189,8 +189,8 @@ impl Names {
 impl Directory {
     fn new(tree: &Arc<Tree>, image: Option<Arc<Path>>, permissions: Permissions) -> Arc<Self> {
         let (nodes, modified) = (BTreeMap::new(), SystemTime::now());
-        let names = Names { unread: image, nodes, modified, permissions, removed: false };
-        Arc::new(Self { tree: Arc::clone(tree), number: tree.number(), names: Mutex::new(names) })
+        let state = DirectoryState { unloaded: image, nodes, modified, permissions, removed: false };
+        Arc::new(Self { tree: Arc::clone(tree), inode: tree.allocate_inode(), state: Mutex::new(state) })
     }
 
     /// Whether both are of one tree.
@@ -199,75 +199,75 @@ impl Directory {
     }
 
     /// Bytes that guests have written anywhere in the tree and not removed.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn used_bytes(&self) -> u64 {
         self.tree.quota.bytes()
     }
 
-    fn names(&self) -> Result<MutexGuard<'_, Names>> {
-        let mut names = self.names.lock();
-        names.read(&self.tree)?;
-        Ok(names)
+    fn lock_loaded(&self) -> Result<MutexGuard<'_, DirectoryState>> {
+        let mut state = self.state.lock();
+        state.load(&self.tree)?;
+        Ok(state)
     }
 
     pub(super) fn look_up(&self, name: &str) -> Result<Option<Entry>> {
-        let _shape = self.tree.shape.read();
-        Ok(self.names()?.nodes.get(name).cloned())
+        let _guard = self.tree.rename_lock.read();
+        Ok(self.lock_loaded()?.nodes.get(name).cloned())
     }
 
     /// At most `count` names after `after`, in order.
     pub(super) fn list(&self, after: Option<&str>, count: usize) -> Result<Vec<(Arc<str>, DescriptorType)>> {
-        let _shape = self.tree.shape.read();
-        let names = self.names()?;
+        let _guard = self.tree.rename_lock.read();
+        let state = self.lock_loaded()?;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let range = names.nodes.range::<str, _>((from, Bound::Unbounded));
+        let range = state.nodes.range::<str, _>((from, Bound::Unbounded));
         Ok(range.take(count).map(|(name, node)| (Arc::clone(name), node.kind())).collect())
     }
 
     /// Puts something where nothing is.
     pub(super) fn add(&self, name: &str, node: Entry) -> Result<()> {
-        let _shape = self.tree.shape.read();
-        let mut names = self.names()?;
-        if names.removed {
+        let _guard = self.tree.rename_lock.read();
+        let mut state = self.lock_loaded()?;
+        if state.removed {
             return Err(ErrorCode::NoEntry);
         }
-        if names.nodes.contains_key(name) {
+        if state.nodes.contains_key(name) {
             return Err(ErrorCode::Exist);
         }
-        self.tree.quota.add_name()?;
-        names.nodes.insert(name.into(), node);
-        names.modified = SystemTime::now();
+        self.tree.quota.add_entry()?;
+        state.nodes.insert(name.into(), node);
+        state.modified = SystemTime::now();
         Ok(())
     }
 
     /// Puts a mount there, whatever else is.
     pub(super) fn mount(&self, name: &str, mount: Arc<Mount>) -> Result<()> {
-        self.names()?.nodes.insert(name.into(), Entry::Mount(mount));
+        self.lock_loaded()?.nodes.insert(name.into(), Entry::Mount(mount));
         Ok(())
     }
 
     pub(super) fn permissions(&self) -> Result<Permissions> {
-        Ok(self.names.lock().permissions)
+        Ok(self.state.lock().permissions)
     }
 
     pub(super) fn set_mode(&self, mode: u32) -> Result<()> {
-        self.names.lock().permissions.mode = mode;
+        self.state.lock().permissions.mode = mode;
         Ok(())
     }
 
-    pub(super) fn create_file(&self, name: &str, maker: Option<&Credentials>) -> Result<Arc<File>> {
-        let permissions = self.permissions()?.of_new(maker, false);
-        let file = File::new(&self.tree, self.tree.content()?, Some(permissions));
+    pub(super) fn create_file(&self, name: &str, creator: Option<&Credentials>) -> Result<Arc<File>> {
+        let permissions = self.permissions()?.for_new_entry(creator, false);
+        let file = File::new(&self.tree, self.tree.new_content()?, Some(permissions));
         self.add(name, Entry::File(Arc::clone(&file)))?;
         Ok(file)
     }
 
-    pub(super) fn create_directory(&self, name: &str, maker: Option<&Credentials>) -> Result<()> {
-        let permissions = self.permissions()?.of_new(maker, true);
+    pub(super) fn create_directory(&self, name: &str, creator: Option<&Credentials>) -> Result<()> {
+        let permissions = self.permissions()?.for_new_entry(creator, true);
         self.add(name, Entry::Directory(Self::new(&self.tree, None, permissions)))
     }
 
     pub(super) fn create_link(&self, name: &str, target: &str) -> Result<()> {
-        let identity = (self.tree.number, self.tree.number());
+        let identity = (self.tree.device, self.tree.allocate_inode());
         self.add(name, Entry::Link(Link::new(target.to_owned(), identity)))
     }
 
@@ -289,72 +289,72 @@ impl Directory {
     }
 
     pub(super) fn remove_file(&self, name: &str) -> Result<()> {
-        let _shape = self.tree.shape.read();
-        let mut names = self.names()?;
-        match names.get(name)? {
+        let _guard = self.tree.rename_lock.read();
+        let mut state = self.lock_loaded()?;
+        match state.get(name)? {
             Entry::Directory(_) => return Err(ErrorCode::IsDirectory),
             Entry::Mount(_) => return Err(ErrorCode::Busy),
             Entry::File(_) | Entry::Link(_) => {}
         }
-        let removed = names.nodes.remove(name);
-        names.modified = SystemTime::now();
-        drop(names);
-        self.forget(removed);
+        let removed = state.nodes.remove(name);
+        state.modified = SystemTime::now();
+        drop(state);
+        self.release_entry(removed);
         Ok(())
     }
 
     pub(super) fn remove_directory(&self, name: &str) -> Result<()> {
-        let _shape = self.tree.shape.write();
-        let mut names = self.names()?;
-        match names.get(name)? {
-            Entry::Directory(directory) => directory.retire()?,
+        let _guard = self.tree.rename_lock.write();
+        let mut state = self.lock_loaded()?;
+        match state.get(name)? {
+            Entry::Directory(directory) => directory.mark_removed()?,
             Entry::Mount(_) => return Err(ErrorCode::Busy),
             Entry::File(_) | Entry::Link(_) => return Err(ErrorCode::NotDirectory),
         }
-        let removed = names.nodes.remove(name);
-        names.modified = SystemTime::now();
-        drop(names);
-        self.forget(removed);
+        let removed = state.nodes.remove(name);
+        state.modified = SystemTime::now();
+        drop(state);
+        self.release_entry(removed);
         Ok(())
     }
 
     pub(super) fn rename(&self, name: &str, to: &Arc<Self>, new_name: &str) -> Result<()> {
-        let _shape = self.tree.shape.write();
-        let node = self.names()?.get(name)?.clone();
+        let _guard = self.tree.rename_lock.write();
+        let node = self.lock_loaded()?.get(name)?.clone();
         if let Entry::Directory(moved) = &node
-            && moved.holds(to)
+            && moved.contains(to)
         {
             return Err(ErrorCode::Invalid);
         }
-        if !to.make_way(new_name, &node)? {
+        if !to.prepare_replace(new_name, &node)? {
             return Ok(());
         }
-        let mut target = to.names()?;
+        let mut target = to.lock_loaded()?;
         let replaced = target.nodes.insert(new_name.into(), node);
         target.modified = SystemTime::now();
         drop(target);
-        let mut source = self.names()?;
+        let mut source = self.lock_loaded()?;
         source.nodes.remove(name);
         source.modified = SystemTime::now();
         drop(source);
-        self.forget(replaced);
+        self.release_entry(replaced);
         Ok(())
     }
 
     /// Checks that `node` can take the place of what has `name`; false where it has it already.
-    fn make_way(&self, name: &str, node: &Entry) -> Result<bool> {
-        let names = self.names()?;
-        if names.removed {
+    fn prepare_replace(&self, name: &str, node: &Entry) -> Result<bool> {
+        let state = self.lock_loaded()?;
+        if state.removed {
             return Err(ErrorCode::NoEntry);
         }
-        let there = names.nodes.get(name).cloned();
+        let existing = state.nodes.get(name).cloned();
         // What is there may be the directory that `node` comes from.
-        drop(names);
-        match (node, there) {
+        drop(state);
+        match (node, existing) {
             (Entry::Mount(_), _) | (_, Some(Entry::Mount(_))) => Err(ErrorCode::Busy),
             (_, None) => Ok(true),
-            (node, Some(there)) if node.is(&there) => Ok(false),
-            (Entry::Directory(_), Some(Entry::Directory(there))) => there.retire().map(|()| true),
+            (node, Some(existing)) if node.is_same(&existing) => Ok(false),
+            (Entry::Directory(_), Some(Entry::Directory(existing))) => existing.mark_removed().map(|()| true),
             (Entry::Directory(_), Some(_)) => Err(ErrorCode::NotDirectory),
             (_, Some(Entry::Directory(_))) => Err(ErrorCode::IsDirectory),
             (_, Some(_)) => Ok(true),
@@ -362,23 +362,23 @@ impl Directory {
     }
 
     /// Ends an empty directory.
-    fn retire(&self) -> Result<()> {
-        let mut names = self.names()?;
-        if !names.nodes.is_empty() {
+    fn mark_removed(&self) -> Result<()> {
+        let mut state = self.lock_loaded()?;
+        if !state.nodes.is_empty() {
             return Err(ErrorCode::NotEmpty);
         }
-        names.removed = true;
+        state.removed = true;
         Ok(())
     }
 
     /// Whether `other` is this directory or somewhere below it.
-    fn holds(self: &Arc<Self>, other: &Arc<Self>) -> bool {
+    fn contains(self: &Arc<Self>, other: &Arc<Self>) -> bool {
         let mut left = vec![Arc::clone(self)];
         while let Some(directory) = left.pop() {
             if Arc::ptr_eq(&directory, other) {
                 return true;
             }
-            left.extend(directory.names.lock().nodes.values().filter_map(|node| match node {
+            left.extend(directory.state.lock().nodes.values().filter_map(|node| match node {
                 Entry::Directory(directory) => Some(Arc::clone(directory)),
                 _ => None,
             }));
@@ -387,9 +387,9 @@ impl Directory {
     }
 
     /// Counts a name that no longer leads to `node`.
-    fn forget(&self, node: Option<Entry>) {
+    fn release_entry(&self, node: Option<Entry>) {
         if node.is_some() {
-            self.tree.quota.remove_name();
+            self.tree.quota.remove_entry();
         }
         match node {
             Some(Entry::File(file)) => file.inner.lock().links -= 1,
@@ -399,30 +399,30 @@ impl Directory {
     }
 
     pub(super) fn stat(&self) -> DescriptorStat {
-        let modified = self.names.lock().modified;
+        let modified = self.state.lock().modified;
         stat(DescriptorType::Directory, 1, 0, Some(modified))
     }
 
     pub(super) fn set_modified(&self, modified: Option<SystemTime>) {
         if let Some(modified) = modified {
-            self.names.lock().modified = modified;
+            self.state.lock().modified = modified;
         }
     }
 
-    pub(super) fn identity(&self) -> Identity {
-        (self.tree.number, self.number)
+    pub(super) fn identity(&self) -> FileId {
+        (self.tree.device, self.inode)
     }
 }
 
 impl Drop for Directory {
     /// One after another, since a guest may have nested directories deeper than a stack reaches.
     fn drop(&mut self) {
-        let mut left: Vec<Entry> = std::mem::take(&mut self.names.get_mut().nodes).into_values().collect();
+        let mut left: Vec<Entry> = std::mem::take(&mut self.state.get_mut().nodes).into_values().collect();
         while let Some(node) = left.pop() {
             if let Entry::Directory(directory) = node
                 && let Some(mut directory) = Arc::into_inner(directory)
             {
-                left.extend(std::mem::take(&mut directory.names.get_mut().nodes).into_values());
+                left.extend(std::mem::take(&mut directory.state.get_mut().nodes).into_values());
             }
         }
     }
@@ -430,7 +430,7 @@ impl Drop for Directory {
 
 pub(super) struct File {
     tree: Arc<Tree>,
-    number: u64,
+    inode: u64,
     inner: Mutex<Inner>,
 }
 
@@ -440,14 +440,14 @@ struct Inner {
     permissions: Option<Permissions>,
     links: u64,
     /// How many have it open: its content is a file of the host, which need not be open without.
-    opened: usize,
+    open_count: usize,
 }
 
 enum Content {
     Stored {
         path: PathBuf,
         /// The image's otherwise, and never written.
-        own: bool,
+        is_owned: bool,
         open: Option<Arc<fs::File>>,
     },
     Memory {
@@ -458,12 +458,12 @@ enum Content {
 
 impl File {
     fn new(tree: &Arc<Tree>, content: Content, permissions: Option<Permissions>) -> Arc<Self> {
-        let inner = Inner { content, permissions, links: 1, opened: 0 };
-        Arc::new(Self { tree: Arc::clone(tree), number: tree.number(), inner: Mutex::new(inner) })
+        let inner = Inner { content, permissions, links: 1, open_count: 0 };
+        Arc::new(Self { tree: Arc::clone(tree), inode: tree.allocate_inode(), inner: Mutex::new(inner) })
     }
 
-    pub(super) fn identity(&self) -> Identity {
-        (self.tree.number, self.number)
+    pub(super) fn identity(&self) -> FileId {
+        (self.tree.device, self.inode)
     }
 
     pub(super) fn stat(&self) -> Result<DescriptorStat> {
@@ -490,18 +490,18 @@ impl File {
         Ok(())
     }
 
-    pub(super) fn open(self: &Arc<Self>, write: bool, truncate: bool) -> Result<Open> {
+    pub(super) fn open(self: &Arc<Self>, write: bool, truncate: bool) -> Result<OpenFile> {
         let mut inner = self.inner.lock();
         if write || truncate {
-            inner.make_own(&self.tree, !truncate)?;
+            inner.copy_up(&self.tree, !truncate)?;
         }
         if truncate {
             inner.resize(&self.tree, 0)?;
         }
         inner.file()?;
-        inner.opened += 1;
+        inner.open_count += 1;
         drop(inner);
-        Ok(Open(Arc::clone(self)))
+        Ok(OpenFile(Arc::clone(self)))
     }
 }
 
@@ -510,7 +510,7 @@ impl Drop for File {
         let inner = self.inner.get_mut();
         let bytes = inner.bytes().unwrap_or(0);
         match &inner.content {
-            Content::Stored { own: false, .. } => return,
+            Content::Stored { is_owned: false, .. } => return,
             Content::Stored { path, .. } => {
                 if let Err(error) = fs::remove_file(path)
                     && error.kind() != io::ErrorKind::NotFound
@@ -527,16 +527,16 @@ impl Drop for File {
 impl Inner {
     fn permissions(&self, owner: (u32, u32)) -> Result<Permissions> {
         match (self.permissions, &self.content) {
-            (None, Content::Stored { path, .. }) => of_image(path, owner),
-            (known, _) => Ok(known.unwrap_or(Permissions::of_root(0o644))),
+            (None, Content::Stored { path, .. }) => image_permissions(path, owner),
+            (known, _) => Ok(known.unwrap_or(Permissions::root_owned(0o644))),
         }
     }
 
     /// The host's file behind it, opened where nobody has; none where there is none.
     fn file(&mut self) -> Result<Option<Arc<fs::File>>> {
-        let Content::Stored { path, own, open } = &mut self.content else { return Ok(None) };
+        let Content::Stored { path, is_owned, open } = &mut self.content else { return Ok(None) };
         if open.is_none() {
-            *open = Some(Arc::new(OpenOptions::new().read(true).write(*own).open(path)?));
+            *open = Some(Arc::new(OpenOptions::new().read(true).write(*is_owned).open(path)?));
         }
         Ok(open.clone())
     }
@@ -550,13 +550,18 @@ impl Inner {
     }
 
     /// Takes a copy of an image's file before it is written.
-    fn make_own(&mut self, tree: &Tree, keep: bool) -> Result<()> {
-        if !matches!(self.content, Content::Stored { own: false, .. }) {
+    fn copy_up(&mut self, tree: &Tree, keep_content: bool) -> Result<()> {
+        if !matches!(self.content, Content::Stored { is_owned: false, .. }) {
             return Ok(());
         }
         let permissions = Some(self.permissions(tree.owner)?);
-        let mut copy = Self { content: tree.content()?, permissions, links: self.links, opened: self.opened };
-        if keep && let (Some(from), Some(to)) = (self.file()?, copy.file()?) {
+        let mut copy = Self {
+            content: tree.new_content()?,
+            permissions,
+            links: self.links,
+            open_count: self.open_count,
+        };
+        if keep_content && let (Some(from), Some(to)) = (self.file()?, copy.file()?) {
             let bytes = self.bytes()?;
             let copied = tree.quota.charge(bytes).and_then(|()| {
                 let mut from = &*from;
@@ -576,17 +581,17 @@ impl Inner {
         Ok(())
     }
 
-    fn write(&mut self, new: &[u8], at: u64) -> Result<()> {
+    fn write(&mut self, data: &[u8], offset: u64) -> Result<()> {
         if let Content::Memory { bytes, modified } = &mut self.content {
             *modified = SystemTime::now();
-            let end = at + new.len() as u64;
+            let end = offset + data.len() as u64;
             if end > bytes.len() as u64 {
                 resize_memory(bytes, end)?;
             }
-            bytes[usize::try_from(at)?..usize::try_from(end)?].copy_from_slice(new);
+            bytes[usize::try_from(offset)?..usize::try_from(end)?].copy_from_slice(data);
             return Ok(());
         }
-        self.file()?.map_or(Ok(()), |file| Ok(file.write_all_at(new, at)?))
+        self.file()?.map_or(Ok(()), |file| Ok(file.write_all_at(data, offset)?))
     }
 
     /// Makes the file longer or shorter.
@@ -626,59 +631,61 @@ fn resize_memory(bytes: &mut Vec<u8>, size: u64) -> Result<()> {
 }
 
 /// A file in use, whether it still has a name or not.
-pub(crate) struct Open(Arc<File>);
+pub(crate) struct OpenFile(Arc<File>);
 
-impl Open {
-    pub(super) fn read(&self, buffer: &mut [u8], at: u64) -> Result<usize> {
+impl OpenFile {
+    pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let mut inner = self.0.inner.lock();
         if let Content::Memory { bytes, .. } = &inner.content {
-            let rest = usize::try_from(at).ok().and_then(|at| bytes.get(at..)).unwrap_or_default();
+            let rest =
+                usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..)).unwrap_or_default();
             let count = rest.len().min(buffer.len());
             buffer[..count].copy_from_slice(&rest[..count]);
             return Ok(count);
         }
         let file = inner.file()?;
         drop(inner);
-        file.map_or(Ok(0), |file| Ok(file.read_at(buffer, at)?))
+        file.map_or(Ok(0), |file| Ok(file.read_at(buffer, offset)?))
     }
 
-    pub(super) fn read_now(&self, buffer: &mut [u8], at: u64) -> Option<usize> {
+    pub(super) fn try_read(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
         let inner = self.0.inner.try_lock()?;
         match &inner.content {
             Content::Memory { .. } => {
                 drop(inner);
-                self.read(buffer, at).ok()
+                self.read(buffer, offset).ok()
             }
-            Content::Stored { open, .. } => super::system::read_now(open.as_ref()?, buffer, at),
+            Content::Stored { open, .. } => super::system::read_now(open.as_ref()?, buffer, offset),
         }
     }
 
-    pub(super) fn write_now(&self, new: &[u8], at: Option<u64>) -> Option<Result<()>> {
-        let slow = &self.0.tree.slow;
-        let is_slow =
-            slow.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
-        if is_slow || new.len() > QUICK_BYTES_MAX {
+    pub(super) fn try_write(&self, data: &[u8], offset: Option<u64>) -> Option<Result<()>> {
+        let offloads_left = &self.0.tree.offloads_left;
+        let is_slow = offloads_left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
+            .is_ok();
+        if is_slow || data.len() > INLINE_BYTES_MAX {
             return None;
         }
-        let begun = Instant::now();
-        let written = self.write_to(&mut *self.0.inner.try_lock()?, new, at);
-        if begun.elapsed() > QUICK_MAX {
-            slow.store(SLOW_WRITES, Ordering::Relaxed);
+        let started_at = Instant::now();
+        let written = self.write_to(&mut *self.0.inner.try_lock()?, data, offset);
+        if started_at.elapsed() > INLINE_TIME_MAX {
+            offloads_left.store(OFFLOADED_WRITES, Ordering::Relaxed);
         }
         Some(written)
     }
 
-    pub(super) fn write(&self, new: &[u8], at: Option<u64>) -> Result<()> {
-        self.write_to(&mut self.0.inner.lock(), new, at)
+    pub(super) fn write(&self, data: &[u8], offset: Option<u64>) -> Result<()> {
+        self.write_to(&mut self.0.inner.lock(), data, offset)
     }
 
-    fn write_to(&self, inner: &mut Inner, new: &[u8], at: Option<u64>) -> Result<()> {
+    fn write_to(&self, inner: &mut Inner, data: &[u8], offset: Option<u64>) -> Result<()> {
         let tree = &self.0.tree;
         let before = inner.bytes()?;
-        let at = at.unwrap_or(before);
-        let end = at.checked_add(new.len() as u64).ok_or(ErrorCode::FileTooLarge)?.max(before);
+        let offset = offset.unwrap_or(before);
+        let end = offset.checked_add(data.len() as u64).ok_or(ErrorCode::FileTooLarge)?.max(before);
         tree.quota.charge(end - before)?;
-        let written = inner.write(new, at);
+        let written = inner.write(data, offset);
         if written.is_err() {
             let kept = inner.bytes().unwrap_or(end).clamp(before, end);
             tree.quota.release(end - kept);
@@ -705,16 +712,16 @@ impl Open {
         self.0.stat()
     }
 
-    pub(super) fn identity(&self) -> Identity {
+    pub(super) fn identity(&self) -> FileId {
         self.0.identity()
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenFile {
     fn drop(&mut self) {
         let mut inner = self.0.inner.lock();
-        inner.opened -= 1;
-        if inner.opened == 0
+        inner.open_count -= 1;
+        if inner.open_count == 0
             && let Content::Stored { open, .. } = &mut inner.content
         {
             open.take();

@@ -5,5 +5,5 @@ mod trust;
 mod unfinished;
 
 pub(crate) use outgoing::OutgoingHttp;
-pub(crate) use trust::Trust;
+pub(crate) use trust::TrustStore;
 pub(crate) use unfinished::abort_bodies;

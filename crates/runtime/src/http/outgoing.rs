@@ -20,7 +20,7 @@ use tokio_rustls::client::TlsStream;
 use wasmtime_wasi::runtime::{AbortOnDropJoinHandle, spawn};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiHttpHooks};
 
-use super::Trust;
+use super::TrustStore;
 
 type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, Error>;
 type Driver = Box<dyn Future<Output = Result<(), Error>> + Send>;
@@ -34,11 +34,11 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The guest's way out.
 pub(crate) struct OutgoingHttp {
     net: PodNet,
-    trust: Arc<Trust>,
+    trust: Arc<TrustStore>,
 }
 
 impl OutgoingHttp {
-    pub(crate) fn new(net: PodNet, trust: Arc<Trust>) -> Self {
+    pub(crate) fn new(net: PodNet, trust: Arc<TrustStore>) -> Self {
         Self { net, trust }
     }
 }
@@ -64,7 +64,7 @@ type Connection = AbortOnDropJoinHandle<hyper::Result<()>>;
 
 async fn exchange(
     net: &PodNet,
-    trust: &Trust,
+    trust: &TrustStore,
     mut request: Request<Body>,
     options: Option<RequestOptions>,
 ) -> Result<(Response<Incoming>, Connection), Error> {
@@ -78,8 +78,8 @@ async fn exchange(
     let connecting = async {
         let stream = connect(net, &authority, is_secure).await?;
         match is_secure {
-            true => begin(secure(trust, &authority, stream).await?).await,
-            false => begin(stream).await,
+            true => http_handshake(tls_handshake(trust, &authority, stream).await?).await,
+            false => http_handshake(stream).await,
         }
     };
     let connect_timeout = options.and_then(|options| options.connect_timeout).unwrap_or(CONNECT_TIMEOUT);
@@ -97,7 +97,7 @@ async fn exchange(
     Ok((response, connection))
 }
 
-async fn begin<T>(stream: T) -> Result<(SendRequest<Body>, Connection), Error>
+async fn http_handshake<T>(stream: T) -> Result<(SendRequest<Body>, Connection), Error>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -105,12 +105,16 @@ where
     Ok((sender, spawn(connection)))
 }
 
-async fn secure(trust: &Trust, authority: &Authority, stream: Stream) -> Result<TlsStream<Stream>, Error> {
+async fn tls_handshake(
+    trust: &TrustStore,
+    authority: &Authority,
+    stream: Stream,
+) -> Result<TlsStream<Stream>, Error> {
     let name = ServerName::try_from(host(authority).to_owned()).map_err(|_| Error::HttpRequestUriInvalid)?;
-    let settings = trust.settings().await.map_err(|error| {
+    let config = trust.client_config().await.map_err(|error| {
         Error::InternalError(Some(format!("no authorities to verify the server by: {error}")))
     })?;
-    TlsConnector::from(settings).connect(name, stream).await.map_err(Error::Tls)
+    TlsConnector::from(config).connect(name, stream).await.map_err(Error::Tls)
 }
 
 fn host(authority: &Authority) -> &str {
@@ -122,19 +126,19 @@ async fn connect(net: &PodNet, authority: &Authority, is_secure: bool) -> Result
     let port = authority.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
     let addresses: Vec<IpAddr> = match host.parse() {
         Ok(address) => vec![address],
-        Err(_) => net.lookup(host).await.map_err(|error| error_of(&error))?,
+        Err(_) => net.lookup(host).await.map_err(|error| to_http_error(&error))?,
     };
     let mut last = Error::DestinationNotFound;
     for address in addresses {
         match net.connect(SocketAddr::new(address, port)).await {
             Ok(stream) => return Ok(stream),
-            Err(error) => last = error_of(&error),
+            Err(error) => last = to_http_error(&error),
         }
     }
     Err(last)
 }
 
-fn error_of(error: &NetworkError) -> Error {
+fn to_http_error(error: &NetworkError) -> Error {
     match error {
         NetworkError::ConnectionRefused(_) => Error::ConnectionRefused,
         NetworkError::TimedOut(_) => Error::ConnectionTimeout,

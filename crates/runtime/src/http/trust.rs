@@ -10,101 +10,106 @@ use rustls::ClientConfig;
 use tokio::sync::{Mutex, OnceCell};
 use wasmtime_wasi::runtime::spawn_blocking;
 
-use crate::files::Root;
+use crate::files::ContainerFs;
 
 /// Where images have their authorities.
-const BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+const BUNDLE_PATH: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// Where pods have the authority of their cluster.
-const CLUSTER: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
+const CLUSTER_CA_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
 /// Bytes of the largest file of authorities; the usual ones have a quarter of it.
 const BUNDLE_BYTES_MAX: u64 = 1 << 20;
 /// The variable that names another file.
-const NAMED: &str = "SSL_CERT_FILE";
+const CERT_FILE_VAR: &str = "SSL_CERT_FILE";
 /// Clusters whose authorities are kept beside the node's own: hardly ever more than one.
 const CLUSTERS_MAX: usize = 4;
 
 /// The node's own authorities and a cluster's, by what its file has; read when they are first needed.
-static NODE: Mutex<Vec<(String, Arc<ClientConfig>)>> = Mutex::const_new(Vec::new());
+static NODE_CONFIGS: Mutex<Vec<(String, Arc<ClientConfig>)>> = Mutex::const_new(Vec::new());
 
 /// A container's trust, found out by its first request.
-pub(crate) struct Trust {
-    files: Option<Root>,
+pub(crate) struct TrustStore {
+    files: Option<ContainerFs>,
     /// The file that its environment names.
-    named: Option<String>,
-    settings: OnceCell<Arc<ClientConfig>>,
+    cert_file: Option<String>,
+    config: OnceCell<Arc<ClientConfig>>,
 }
 
-impl Trust {
-    pub(crate) fn new(files: Option<Root>, env: &[(String, String)]) -> Arc<Self> {
-        Arc::new(Self { files, named: named(env), settings: OnceCell::new() })
+impl TrustStore {
+    pub(crate) fn new(files: Option<ContainerFs>, env: &[(String, String)]) -> Arc<Self> {
+        Arc::new(Self { files, cert_file: cert_file_from(env), config: OnceCell::new() })
     }
 
     /// The trust of a program with another environment in the same container.
-    pub(crate) fn within(self: &Arc<Self>, env: &[(String, String)]) -> Arc<Self> {
-        if named(env) == self.named { Arc::clone(self) } else { Self::new(self.files.clone(), env) }
+    pub(crate) fn for_env(self: &Arc<Self>, env: &[(String, String)]) -> Arc<Self> {
+        if cert_file_from(env) == self.cert_file {
+            Arc::clone(self)
+        } else {
+            Self::new(self.files.clone(), env)
+        }
     }
 
     /// How its connections are made.
     ///
     /// # Errors
     /// When the file that the environment names cannot be used, or there are no authorities at all.
-    pub(super) async fn settings(&self) -> Result<Arc<ClientConfig>, io::Error> {
-        self.settings.get_or_try_init(|| self.find()).await.cloned()
+    pub(super) async fn client_config(&self) -> Result<Arc<ClientConfig>, io::Error> {
+        self.config.get_or_try_init(|| self.load()).await.cloned()
     }
 
-    async fn find(&self) -> io::Result<Arc<ClientConfig>> {
-        let Some(files) = self.files.clone() else { return of_node(String::new()).await };
-        let named = self.named.clone();
+    async fn load(&self) -> io::Result<Arc<ClientConfig>> {
+        let Some(files) = self.files.clone() else { return node_config(String::new()).await };
+        let cert_file = self.cert_file.clone();
         let found = spawn_blocking(move || {
-            if let Some(path) = named {
+            if let Some(path) = cert_file {
                 return files
                     .read(&path, BUNDLE_BYTES_MAX)
-                    .and_then(|bundle| believing(text(bundle)?))
+                    .and_then(|bundle| bundle_config(text(bundle)?))
                     .map(Ok);
             }
-            let cluster = files.read(CLUSTER, BUNDLE_BYTES_MAX).and_then(text).unwrap_or_default();
-            match files.read(BUNDLE, BUNDLE_BYTES_MAX) {
-                Ok(bundle) => believing(format!("{}\n{cluster}", text(bundle)?)).map(Ok),
-                Err(_) => Ok(Err(cluster)),
+            let cluster_ca = files.read(CLUSTER_CA_PATH, BUNDLE_BYTES_MAX).and_then(text).unwrap_or_default();
+            match files.read(BUNDLE_PATH, BUNDLE_BYTES_MAX) {
+                Ok(bundle) => bundle_config(format!("{}\n{cluster_ca}", text(bundle)?)).map(Ok),
+                Err(_) => Ok(Err(cluster_ca)),
             }
         });
         match found.await? {
-            Ok(settings) => Ok(settings),
-            Err(cluster) => of_node(cluster).await,
+            Ok(config) => Ok(config),
+            Err(cluster_ca) => node_config(cluster_ca).await,
         }
     }
 }
 
-fn named(env: &[(String, String)]) -> Option<String> {
-    let named = env.iter().rfind(|(name, value)| name == NAMED && !value.is_empty());
-    named.map(|(_, path)| path.clone())
+fn cert_file_from(env: &[(String, String)]) -> Option<String> {
+    let cert_file = env.iter().rfind(|(name, value)| name == CERT_FILE_VAR && !value.is_empty());
+    cert_file.map(|(_, path)| path.clone())
 }
 
 fn text(bytes: Vec<u8>) -> io::Result<String> {
     String::from_utf8(bytes).map_err(io::Error::other)
 }
 
-fn believing(bundle: String) -> io::Result<Arc<ClientConfig>> {
-    finish(coracle_pki::tls::client_as(None, &bundle))
+fn bundle_config(bundle: String) -> io::Result<Arc<ClientConfig>> {
+    with_alpn(coracle_pki::tls::client_as(None, &bundle))
 }
 
-async fn of_node(cluster: String) -> io::Result<Arc<ClientConfig>> {
-    let mut known = NODE.lock().await;
-    if let Some((_, settings)) = known.iter().find(|(of, _)| *of == cluster) {
-        return Ok(Arc::clone(settings));
+async fn node_config(cluster_ca: String) -> io::Result<Arc<ClientConfig>> {
+    let mut cache = NODE_CONFIGS.lock().await;
+    if let Some((_, config)) = cache.iter().find(|(ca, _)| *ca == cluster_ca) {
+        return Ok(Arc::clone(config));
     }
-    let authorities = cluster.clone();
-    let settings =
-        spawn_blocking(move || finish(coracle_pki::tls::public_client_and(None, &authorities))).await?;
-    if known.len() == CLUSTERS_MAX {
-        known.remove(0);
+    let authorities = cluster_ca.clone();
+    let config =
+        spawn_blocking(move || with_alpn(coracle_pki::tls::public_client_with_ca(None, &authorities)))
+            .await?;
+    if cache.len() == CLUSTERS_MAX {
+        cache.remove(0);
     }
-    known.push((cluster, Arc::clone(&settings)));
-    Ok(settings)
+    cache.push((cluster_ca, Arc::clone(&config)));
+    Ok(config)
 }
 
-fn finish(settings: Result<ClientConfig, coracle_pki::Error>) -> io::Result<Arc<ClientConfig>> {
-    let mut settings = settings.map_err(io::Error::other)?;
-    settings.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(settings))
+fn with_alpn(config: Result<ClientConfig, coracle_pki::Error>) -> io::Result<Arc<ClientConfig>> {
+    let mut config = config.map_err(io::Error::other)?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
 }

@@ -9,9 +9,9 @@ use coracle_images::Reference;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::launch::Prepared;
+use super::launch::PreparedContainer;
 use crate::account::Account;
-use crate::account::Pool;
+use crate::account::PodAccount;
 use crate::exit::Exit;
 use crate::process::Signals;
 use crate::record::ContainerRecord;
@@ -35,7 +35,7 @@ pub(crate) struct Container {
     pub(super) signals: Signals,
     /// What its creation has made for its start, which takes it: no more than it holds when it runs. None
     /// after a restart of the runtime.
-    pub(super) prepared: Mutex<Option<Prepared>>,
+    pub(super) prepared: Mutex<Option<PreparedContainer>>,
     /// While it runs.
     pub(super) workload: Mutex<Option<Arc<Workload>>>,
     pub(super) phase: watch::Sender<Phase>,
@@ -56,13 +56,13 @@ pub(crate) enum Phase {
         exit: Exit,
     },
     /// Never started and never to be: it is being removed.
-    Retired,
+    Removing,
 }
 
 impl Phase {
     fn state(&self) -> cri::ContainerState {
         match self {
-            Self::Created | Self::Starting | Self::Retired => cri::ContainerState::ContainerCreated,
+            Self::Created | Self::Starting | Self::Removing => cri::ContainerState::ContainerCreated,
             Self::Running { .. } => cri::ContainerState::ContainerRunning,
             Self::Exited { .. } => cri::ContainerState::ContainerExited,
         }
@@ -71,7 +71,7 @@ impl Phase {
     /// When it started and finished, as far as it has, and how it ended.
     fn times(self) -> (i64, i64, Option<Exit>) {
         match self {
-            Self::Created | Self::Starting | Self::Retired => (0, 0, None),
+            Self::Created | Self::Starting | Self::Removing => (0, 0, None),
             Self::Running { started_at } => (started_at, 0, None),
             Self::Exited { started_at, finished_at, exit } => (started_at, finished_at, Some(exit)),
         }
@@ -79,7 +79,11 @@ impl Phase {
 }
 
 impl Container {
-    pub(super) fn from_record(record: ContainerRecord, log_path: Option<PathBuf>, pod: Arc<Pool>) -> Self {
+    pub(super) fn from_record(
+        record: ContainerRecord,
+        log_path: Option<PathBuf>,
+        pod: Arc<PodAccount>,
+    ) -> Self {
         let config = record.config.unwrap_or_default();
         let linux = config.linux.as_ref().and_then(|linux| linux.resources.clone());
         let resources = linux.unwrap_or_default();
@@ -94,7 +98,7 @@ impl Container {
         Self {
             id: record.id,
             sandbox_id: record.sandbox_id,
-            pinned_image: pinned(&record.image_ref, &record.image_id),
+            pinned_image: digest_reference(&record.image_ref, &record.image_id),
             image_id: record.image_id,
             image_ref: record.image_ref,
             created_at: record.created_at,
@@ -139,7 +143,7 @@ impl Container {
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        matches!(*self.phase.borrow(), Phase::Exited { .. } | Phase::Retired)
+        matches!(*self.phase.borrow(), Phase::Exited { .. } | Phase::Removing)
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -158,17 +162,17 @@ impl Container {
     }
 
     /// Makes sure that no guest runs and none will; false while one does or is about to.
-    pub(super) fn retire(&self) -> bool {
-        let mut retired = false;
+    pub(super) fn mark_removing(&self) -> bool {
+        let mut is_removable = false;
         self.phase.send_if_modified(|phase| {
             let created = *phase == Phase::Created;
             if created {
-                *phase = Phase::Retired;
+                *phase = Phase::Removing;
             }
-            retired = matches!(phase, Phase::Retired | Phase::Exited { .. });
+            is_removable = matches!(phase, Phase::Removing | Phase::Exited { .. });
             created
         });
-        retired
+        is_removable
     }
 
     pub(crate) fn state(&self) -> cri::ContainerState {
@@ -177,14 +181,14 @@ impl Container {
 
     /// The image as the user named it, where the kubelet says.
     fn image(&self) -> cri::ImageSpec {
-        let given = self.config.image.clone().unwrap_or_default();
+        let spec = self.config.image.clone().unwrap_or_default();
         cri::ImageSpec {
-            image: if given.user_specified_image.is_empty() {
+            image: if spec.user_specified_image.is_empty() {
                 self.image_ref.clone()
             } else {
-                given.user_specified_image.clone()
+                spec.user_specified_image.clone()
             },
-            ..given
+            ..spec
         }
     }
 
@@ -240,7 +244,7 @@ impl Container {
 }
 
 /// The repository and the digest of an image; its digest alone where it has no name.
-fn pinned(image_ref: &str, image_id: &str) -> String {
+fn digest_reference(image_ref: &str, image_id: &str) -> String {
     let named = image_ref.parse::<Reference>().ok().zip(image_id.parse().ok());
     named.map_or_else(|| image_id.to_owned(), |(name, id)| name.with_digest(id).to_string())
 }
@@ -253,12 +257,12 @@ mod tests {
     fn a_removal_and_a_start_exclude_each_other() {
         let container = Container::from_record(ContainerRecord::default(), None, Arc::default());
         assert!(container.claim_start());
-        assert!(!container.claim_start() && !container.retire(), "about to run: to be stopped first");
+        assert!(!container.claim_start() && !container.mark_removing(), "about to run: to be stopped first");
         container.phase.send_replace(Phase::Running { started_at: 1 });
-        assert!(!container.retire());
+        assert!(!container.mark_removing());
         // The start has failed, or was given up.
         container.phase.send_replace(Phase::Created);
-        assert!(container.retire() && container.retire());
+        assert!(container.mark_removing() && container.mark_removing());
         assert!(!container.claim_start(), "no guest may begin that nobody could find");
     }
 }

@@ -8,7 +8,7 @@ use coracle_cri::runtime::v1::{
     ContainerConfig, ContainerEventType, LinuxContainerResources, PodSandboxConfig,
 };
 
-use super::launch::Prepared;
+use super::launch::PreparedContainer;
 use super::{Container, Node, NodeError, OBJECTS_MAX, Phase, Sandbox, new_id, now_ns};
 use crate::exit::Exit;
 use crate::log::ContainerLog;
@@ -33,27 +33,27 @@ impl Node {
             return Err(NodeError::WrongState(format!("pod sandbox {} is not ready", sandbox.id)));
         }
         self.check_name(&sandbox, &config)?;
-        let wanted = config.image.clone().unwrap_or_default().image;
-        let image = self.images.resolve(&wanted).ok_or_else(|| NodeError::NoImage(wanted.clone()))?;
+        let image_name = config.image.clone().unwrap_or_default().image;
+        let image = self.images.resolve(&image_name).ok_or_else(|| NodeError::NoImage(image_name.clone()))?;
         let (id, mounts) = (new_id(), config.mounts.len());
-        let prepared = self.prepared(&id, &image, &wanted, config, &sandbox).await;
+        let prepared = self.prepare_container(&id, &image, &image_name, config, &sandbox).await;
         let (prepared, config) = prepared.inspect_err(|_| self.records.remove_container(&id, mounts))?;
         let record = ContainerRecord {
             id: id.clone(),
             sandbox_id: sandbox.id.clone(),
             image_id: image.id.to_string(),
-            image_ref: image.repo_tags.first().cloned().unwrap_or(wanted),
+            image_ref: image.repo_tags.first().cloned().unwrap_or(image_name),
             created_at: now_ns(),
             config: Some(config),
             ..Default::default()
         };
         self.records.put_container(&record)?;
         let log_path = log_path(&sandbox.config, record.config.as_ref());
-        let container = Arc::new(Container::from_record(record, log_path, Arc::clone(&sandbox.pool)));
+        let container = Arc::new(Container::from_record(record, log_path, Arc::clone(&sandbox.account)));
         *container.prepared.lock() = Some(prepared);
         self.containers.write().insert(id, Arc::clone(&container));
-        sandbox.members.lock().push(Arc::clone(&container));
-        self.container_event(&container, ContainerEventType::ContainerCreatedEvent);
+        sandbox.containers.lock().push(Arc::clone(&container));
+        self.emit_container_event(&container, ContainerEventType::ContainerCreatedEvent);
         Ok(container)
     }
 
@@ -81,26 +81,26 @@ impl Node {
             let state = container.state().as_str_name();
             return Err(NodeError::WrongState(format!("container {} is {state}", container.id)));
         }
-        let _claim = Claim(&container);
-        let prepared = container.signals.kill.run_until_cancelled(self.prepare(&container)).await;
+        let _guard = StartGuard(&container);
+        let prepared = container.signals.kill.run_until_cancelled(self.prepare_workload(&container)).await;
         let stopped = || NodeError::WrongState(format!("container {} is being stopped", container.id));
         let (workload, sockets) = prepared.ok_or_else(stopped)??;
         self.launch(&container, workload, sockets)
     }
 
-    async fn prepare(&self, container: &Container) -> Result<(Arc<Workload>, Sockets), NodeError> {
+    async fn prepare_workload(&self, container: &Container) -> Result<(Arc<Workload>, Sockets), NodeError> {
         let sandbox = self.sandbox(&container.sandbox_id)?;
         let net = sandbox
             .net()
             .ok_or_else(|| NodeError::WrongState(format!("pod sandbox {} is not ready", sandbox.id)))?;
         let prepared = container.prepared.lock().take();
-        let Prepared { image, program, spec, files } = match prepared {
+        let PreparedContainer { image, program, spec, files } = match prepared {
             Some(prepared) => prepared,
             // Made by another runtime, or a start has failed.
             None => {
                 let image = self.image_of(container)?;
                 let Container { id, image_ref, config, .. } = container;
-                self.prepared(id, &image, image_ref, config.clone(), &sandbox).await?.0
+                self.prepare_container(id, &image, image_ref, config.clone(), &sandbox).await?.0
             }
         };
         let log = ContainerLog::open(container.log_path.as_deref()).map_err(NodeError::Log)?;
@@ -129,19 +129,19 @@ impl Node {
         let started_at = now_ns();
         *container.workload.lock() = Some(Arc::clone(&workload));
         container.phase.send_replace(Phase::Running { started_at });
-        let more = ContainerRecord { id: container.id.clone(), started_at, ..Default::default() };
-        if let Err(error) = self.records.add_to_container(&more) {
+        let patch = ContainerRecord { id: container.id.clone(), started_at, ..Default::default() };
+        if let Err(error) = self.records.patch_container(&patch) {
             container.workload.lock().take();
             container.phase.send_replace(Phase::Created);
             return Err(error.into());
         }
-        self.container_event(container, ContainerEventType::ContainerStartedEvent);
+        self.emit_container_event(container, ContainerEventType::ContainerStartedEvent);
         // Tells even when the task panics or is dropped.
-        let ending =
-            Ending { node: Arc::clone(self), container: Arc::clone(container), started_at, exit: None };
-        self.host.guests().spawn(async move {
-            let mut ending = ending;
-            ending.exit = Some(workload.run(sockets).await);
+        let guard =
+            ExitGuard { node: Arc::clone(self), container: Arc::clone(container), started_at, exit: None };
+        self.host.guest_runtime().spawn(async move {
+            let mut guard = guard;
+            guard.exit = Some(workload.run(sockets).await);
         });
         Ok(())
     }
@@ -167,18 +167,18 @@ impl Node {
         if !container.is_running() {
             return Ok(());
         }
-        let mut ended = async |within| {
+        let mut exits_within = async |timeout| {
             let exited = phase.wait_for(|phase| matches!(phase, Phase::Exited { .. }));
-            tokio::time::timeout(within, exited).await.is_ok()
+            tokio::time::timeout(timeout, exited).await.is_ok()
         };
         if !grace.is_zero() {
             container.signals.terminate.cancel();
-            if ended(grace).await {
+            if exits_within(grace).await {
                 return Ok(());
             }
         }
         container.signals.kill.cancel();
-        if ended(KILL_TIMEOUT).await {
+        if exits_within(KILL_TIMEOUT).await {
             return Ok(());
         }
         Err(NodeError::WrongState(format!("container {} does not end", container.id)))
@@ -191,16 +191,16 @@ impl Node {
             Err(NodeError::NotFound { .. }) => return Ok(()),
             Err(error) => return Err(error),
         };
-        while !container.retire() {
+        while !container.mark_removing() {
             self.stop(&container, Duration::ZERO).await?;
         }
         self.records.remove_container(&container.id, container.config.mounts.len());
         let removed = self.containers.write().remove(&container.id);
         if let Ok(sandbox) = self.sandbox(&container.sandbox_id) {
-            sandbox.members.lock().retain(|member| member.id != container.id);
+            sandbox.containers.lock().retain(|member| member.id != container.id);
         }
         if removed.is_some() {
-            self.container_event(&container, ContainerEventType::ContainerDeletedEvent);
+            self.emit_container_event(&container, ContainerEventType::ContainerDeletedEvent);
         }
         Ok(())
     }
@@ -209,7 +209,7 @@ impl Node {
     pub(crate) fn update_resources(
         &self,
         id: &str,
-        given: &LinuxContainerResources,
+        update: &LinuxContainerResources,
     ) -> Result<(), NodeError> {
         let container = self.container(id)?;
         if matches!(container.phase(), Phase::Exited { .. }) {
@@ -217,7 +217,7 @@ impl Node {
         }
         {
             let mut resources = container.resources.lock();
-            merge_resources(&mut resources, given);
+            merge_resources(&mut resources, update);
             container.account.set_limits(&resources);
         }
         Ok(self.records.put_container(&container.to_record())?)
@@ -235,7 +235,7 @@ impl Node {
 
     /// Ends every guest and waits for that, without recording it: after a restart they are
     /// reported as lost, which is what a kubelet restarts by its rules.
-    pub(crate) async fn shut_down(&self, within: Duration) {
+    pub(crate) async fn shut_down(&self, timeout: Duration) {
         let running: Vec<_> = self.containers().into_iter().filter(|c| c.is_running()).collect();
         self.containers.write().clear();
         for container in &running {
@@ -247,7 +247,7 @@ impl Node {
                 let _ = phase.wait_for(|phase| matches!(phase, Phase::Exited { .. })).await;
             }
         };
-        if tokio::time::timeout(within, all).await.is_err() {
+        if tokio::time::timeout(timeout, all).await.is_err() {
             tracing::warn!("guests are still running; leaving them to the process's end");
         }
         self.records.release();
@@ -256,9 +256,9 @@ impl Node {
 
 /// A start under way. Where it fails, is given up or dropped half way, the container is a created
 /// one again.
-struct Claim<'a>(&'a Container);
+struct StartGuard<'a>(&'a Container);
 
-impl Drop for Claim<'_> {
+impl Drop for StartGuard<'_> {
     fn drop(&mut self) {
         self.0.phase.send_if_modified(|phase| {
             let starting = *phase == Phase::Starting;
@@ -271,22 +271,22 @@ impl Drop for Claim<'_> {
 }
 
 /// Makes a running container an exited one when dropped.
-struct Ending {
+struct ExitGuard {
     node: Arc<Node>,
     container: Arc<Container>,
     started_at: i64,
     exit: Option<Exit>,
 }
 
-impl Drop for Ending {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
         let exit = self.exit.take().unwrap_or_else(Exit::lost);
         tracing::debug!(container = %self.container.id, code = exit.code, reason = %exit.reason, "exited");
         self.container.workload.lock().take();
         let exited = Phase::Exited { started_at: self.started_at, finished_at: now_ns(), exit };
         // On disk before anybody is told, unless the container is no longer ours to record.
-        let known = self.node.containers.read().contains_key(&self.container.id);
-        if known {
+        let is_tracked = self.node.containers.read().contains_key(&self.container.id);
+        if is_tracked {
             let mut record = self.container.to_record();
             if let Phase::Exited { finished_at, exit, .. } = &exited {
                 record.finished_at = *finished_at;
@@ -299,26 +299,26 @@ impl Drop for Ending {
             }
         }
         self.container.phase.send_replace(exited);
-        if known {
-            self.node.container_event(&self.container, ContainerEventType::ContainerStoppedEvent);
+        if is_tracked {
+            self.node.emit_container_event(&self.container, ContainerEventType::ContainerStoppedEvent);
         }
     }
 }
 
 /// What is zero or empty in a request means "as it is".
-fn merge_resources(current: &mut LinuxContainerResources, given: &LinuxContainerResources) {
-    let set = |current: &mut i64, given: i64| {
-        if given != 0 {
-            *current = given;
+fn merge_resources(current: &mut LinuxContainerResources, update: &LinuxContainerResources) {
+    let set = |current: &mut i64, update: i64| {
+        if update != 0 {
+            *current = update;
         }
     };
-    set(&mut current.cpu_period, given.cpu_period);
-    set(&mut current.cpu_quota, given.cpu_quota);
-    set(&mut current.cpu_shares, given.cpu_shares);
-    set(&mut current.memory_limit_in_bytes, given.memory_limit_in_bytes);
-    set(&mut current.memory_swap_limit_in_bytes, given.memory_swap_limit_in_bytes);
-    set(&mut current.oom_score_adj, given.oom_score_adj);
-    let unified = given.unified.iter().map(|(key, value)| (key.clone(), value.clone()));
+    set(&mut current.cpu_period, update.cpu_period);
+    set(&mut current.cpu_quota, update.cpu_quota);
+    set(&mut current.cpu_shares, update.cpu_shares);
+    set(&mut current.memory_limit_in_bytes, update.memory_limit_in_bytes);
+    set(&mut current.memory_swap_limit_in_bytes, update.memory_swap_limit_in_bytes);
+    set(&mut current.oom_score_adj, update.oom_score_adj);
+    let unified = update.unified.iter().map(|(key, value)| (key.clone(), value.clone()));
     current.unified.extend(unified);
 }
 

@@ -16,12 +16,12 @@ const BACKLOG_MAX: usize = 4096;
 pub(crate) struct Events {
     sender: broadcast::Sender<Arc<ContainerEventResponse>>,
     /// Held by everybody for whom events of ends do not suffice.
-    everything: Arc<()>,
+    all_events: Arc<()>,
 }
 
 impl Events {
     pub(super) fn new() -> Self {
-        Self { sender: broadcast::Sender::new(BACKLOG_MAX), everything: Arc::default() }
+        Self { sender: broadcast::Sender::new(BACKLOG_MAX), all_events: Arc::default() }
     }
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<ContainerEventResponse>> {
@@ -29,28 +29,28 @@ impl Events {
     }
 
     /// As long as somebody has this, there are events of beginnings too.
-    pub(crate) fn everything(&self) -> Arc<()> {
-        Arc::clone(&self.everything)
+    pub(crate) fn request_all(&self) -> Arc<()> {
+        Arc::clone(&self.all_events)
     }
 
-    fn is_wanted(&self, event: ContainerEventType) -> bool {
+    fn has_subscriber(&self, event: ContainerEventType) -> bool {
         let is_end = matches!(
             event,
             ContainerEventType::ContainerStoppedEvent | ContainerEventType::ContainerDeletedEvent
         );
-        self.sender.receiver_count() > 0 && (is_end || Arc::strong_count(&self.everything) > 1)
+        self.sender.receiver_count() > 0 && (is_end || Arc::strong_count(&self.all_events) > 1)
     }
 }
 
 impl Node {
-    pub(super) fn container_event(&self, container: &Container, event: ContainerEventType) {
+    pub(super) fn emit_container_event(&self, container: &Container, event: ContainerEventType) {
         let sandbox = self.sandbox(&container.sandbox_id).ok();
-        self.event(&container.id, event, sandbox.as_deref());
+        self.emit_event(&container.id, event, sandbox.as_deref());
     }
 
     /// Sandboxes have events too, under their own ids.
-    pub(super) fn event(&self, id: &str, event: ContainerEventType, sandbox: Option<&Sandbox>) {
-        if !self.events.is_wanted(event) {
+    pub(super) fn emit_event(&self, id: &str, event: ContainerEventType, sandbox: Option<&Sandbox>) {
+        if !self.events.has_subscriber(event) {
             return;
         }
         let statuses = sandbox.map(Sandbox::containers);

@@ -10,26 +10,26 @@ use coracle_images::{Image, ImageInfo, ReadError};
 
 use super::{Container, Node, NodeError, Sandbox};
 use crate::dns;
-use crate::files::{Layout, Restrictions, Root};
+use crate::files::{ContainerFs, Layout, Restrictions};
 use crate::identity::Identity;
-use crate::image::{self, Start};
-use crate::mounts::{Sources, ephemeral_bytes};
-use crate::program::{Program, ProgramError, Source};
+use crate::image::{self, ResolvedConfig};
+use crate::mounts::{MountResolver, ephemeral_bytes};
+use crate::program::{Program, ProgramError, ProgramSource};
 use crate::spec::{GuestSpec, SpecError, refuse_host_access};
 
 /// How long a program may be compiled before who creates a container of it is told to ask again. Small ones take no
 /// longer; kubelets create only so many containers at a time.
-const COMPILING_PATIENCE: Duration = Duration::from_secs(3);
+const COMPILE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// What a container runs, and how.
-pub(super) struct Prepared {
+pub(super) struct PreparedContainer {
     pub(super) image: Image,
     pub(super) program: Arc<Program>,
     pub(super) spec: GuestSpec,
-    pub(super) files: Root,
+    pub(super) files: ContainerFs,
 }
 
-impl fmt::Debug for Prepared {
+impl fmt::Debug for PreparedContainer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Prepared").field("spec", &self.spec).finish_non_exhaustive()
     }
@@ -38,41 +38,41 @@ impl fmt::Debug for Prepared {
 impl Node {
     /// What a container of `image` runs, which is called `name`, and its configuration, completed from the
     /// image. What it needs on the host is put beside the folder of the container `id`.
-    pub(super) async fn prepared(
+    pub(super) async fn prepare_container(
         &self,
         id: &str,
         image: &ImageInfo,
         name: &str,
         config: ContainerConfig,
         sandbox: &Sandbox,
-    ) -> Result<(Prepared, ContainerConfig), NodeError> {
+    ) -> Result<(PreparedContainer, ContainerConfig), NodeError> {
         refuse_host_access(&config, self.allows_privileged)?;
-        let unusable = |error: ReadError| unusable(name, Arc::new(error.into()));
+        let unusable = |error: ReadError| program_error(name, Arc::new(error.into()));
         let found = self.images.image(image).map_err(unusable)?;
-        let Start { source, config } = image::start(&found, config)?;
+        let ResolvedConfig { source, config } = image::resolve_config(&found, config)?;
         let named = config.image.as_ref().map(|image| image.user_specified_image.as_str());
         let named = named.filter(|named| !named.is_empty()).unwrap_or(name);
-        let program = self.program(named, source, sandbox).await?;
+        let program = self.load_program(named, source, sandbox).await?;
         let spec = GuestSpec::new(&config, &sandbox.config)?;
-        let files = self.files(id, &config, sandbox, &found)?;
-        Ok((Prepared { image: found, program, spec, files }, config))
+        let files = self.build_root_fs(id, &config, sandbox, &found)?;
+        Ok((PreparedContainer { image: found, program, spec, files }, config))
     }
 
     /// The program in a module for a container of a sandbox. While it is compiled for long, the caller is told so,
     /// and has to ask again; the sandbox sees to it that this goes on meanwhile.
-    async fn program(
+    async fn load_program(
         &self,
         image: &str,
-        source: Source,
+        source: ProgramSource,
         sandbox: &Sandbox,
     ) -> Result<Arc<Program>, NodeError> {
-        let making = self.host.program(&self.images, source.clone());
-        let (since, making) = sandbox.retain_compilation(&source, making);
-        let Ok(made) = tokio::time::timeout_at(since + COMPILING_PATIENCE, making).await else {
+        let compilation = self.host.program(&self.images, source.clone());
+        let (started_at, compilation) = sandbox.retain_compilation(&source, compilation);
+        let Ok(result) = tokio::time::timeout_at(started_at + COMPILE_WAIT_MAX, compilation).await else {
             return Err(NodeError::Compiling(image.to_owned()));
         };
-        sandbox.forget(&source);
-        made.map_err(|error| unusable(image, error))
+        sandbox.release_compilation(&source);
+        result.map_err(|error| program_error(image, error))
     }
 
     /// The image of a container that was made before, if nobody has removed it since.
@@ -81,23 +81,23 @@ impl Node {
         found.ok_or_else(|| NodeError::NoImage(container.image_ref.clone()))
     }
 
-    fn files(
+    fn build_root_fs(
         &self,
         id: &str,
         config: &ContainerConfig,
         sandbox: &Sandbox,
         image: &Image,
-    ) -> Result<Root, SpecError> {
-        let folder = self.records.files_dir(id);
-        let sources = Sources {
+    ) -> Result<ContainerFs, SpecError> {
+        let upper_dir = self.records.files_dir(id);
+        let resolver = MountResolver {
             images: &self.images,
             volumes: &sandbox.volumes,
-            folder: &folder,
-            is_written: &|directory| self.is_written(directory),
+            upper_dir: &upper_dir,
+            is_guest_writable: &|directory| self.is_guest_writable(directory),
         };
-        let mut mounts = sources.mount_points(config)?;
+        let mut mounts = resolver.mount_points(config)?;
         if let Some(dns) = &sandbox.config.dns_config {
-            mounts.extend(dns::mount(dns, &mounts));
+            mounts.extend(dns::resolv_conf_mount(dns, &mounts));
         }
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let writable = !security.is_some_and(|security| security.readonly_rootfs);
@@ -109,7 +109,7 @@ impl Node {
         let Identity { credentials, image_owner } = Identity::new(config, image)?;
         let layout = Layout {
             image: image.root.clone(),
-            folder: &folder,
+            upper_dir: &upper_dir,
             bytes_max: ephemeral_bytes(config)?,
             writable,
             directories: &[&config.working_dir],
@@ -120,18 +120,18 @@ impl Node {
             credentials,
             image_owner,
         };
-        Root::new(layout)
-            .map_err(|failed| SpecError::Mount { what: failed.at, problem: failed.why.to_string() })
+        ContainerFs::new(layout)
+            .map_err(|failed| SpecError::Mount { what: failed.target, problem: failed.code.to_string() })
     }
 
     /// Whether a guest that runs can write to a directory of the host.
-    fn is_written(&self, directory: &Path) -> bool {
+    fn is_guest_writable(&self, directory: &Path) -> bool {
         let containers = self.containers.read();
         let mut running = containers.values().filter_map(|container| container.workload());
         running.any(|workload| workload.files().can_write(directory))
     }
 }
 
-fn unusable(image: &str, source: Arc<ProgramError>) -> NodeError {
+fn program_error(image: &str, source: Arc<ProgramError>) -> NodeError {
     NodeError::Program { image: image.to_owned(), source }
 }

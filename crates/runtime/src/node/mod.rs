@@ -136,16 +136,20 @@ impl Node {
     }
 
     pub(crate) fn sandbox(&self, id: &str) -> Result<Arc<Sandbox>, NodeError> {
-        find("pod sandbox", &self.sandboxes.read(), id)
+        find_by_prefix("pod sandbox", &self.sandboxes.read(), id)
     }
 
     pub(crate) fn container(&self, id: &str) -> Result<Arc<Container>, NodeError> {
-        find("container", &self.containers.read(), id)
+        find_by_prefix("container", &self.containers.read(), id)
     }
 }
 
 /// By id, or by the beginning of one if only one begins so.
-fn find<T>(kind: &'static str, all: &BTreeMap<String, Arc<T>>, id: &str) -> Result<Arc<T>, NodeError> {
+fn find_by_prefix<T>(
+    kind: &'static str,
+    all: &BTreeMap<String, Arc<T>>,
+    id: &str,
+) -> Result<Arc<T>, NodeError> {
     let not_found = || NodeError::NotFound { kind, id: id.to_owned() };
     if id.is_empty() {
         return Err(not_found());

@@ -10,7 +10,7 @@ use ipnet::IpNet;
 
 use super::containers::log_path;
 use super::{Container, Node, Sandbox, now_ns, sandbox_name};
-use crate::account::Pool;
+use crate::account::PodAccount;
 use crate::exit::Exit;
 use crate::record::{ContainerRecord, SandboxRecord};
 
@@ -22,13 +22,13 @@ impl Node {
         }
         let sandboxes: BTreeMap<_, _> = self
             .records
-            .sandboxes()
+            .take_sandboxes()
             .into_iter()
             .map(|record| (record.id.clone(), Arc::new(self.restore_sandbox(record))))
             .collect();
         let containers: BTreeMap<_, _> = self
             .records
-            .containers()
+            .take_containers()
             .into_iter()
             .filter_map(|record| {
                 let Some(sandbox) = sandboxes.get(&record.sandbox_id) else {
@@ -37,14 +37,14 @@ impl Node {
                     return None;
                 };
                 let container = Arc::new(self.restore_container(sandbox, record));
-                sandbox.members.lock().push(Arc::clone(&container));
+                sandbox.containers.lock().push(Arc::clone(&container));
                 Some((container.id.clone(), container))
             })
             .collect();
-        self.records.keep_files(|id| containers.get(id).is_some_and(|container| !container.has_ended()));
+        self.records.retain_files(|id| containers.get(id).is_some_and(|container| !container.has_ended()));
         let mut names = self.names.lock();
         for sandbox in sandboxes.values() {
-            sandbox.members.lock().sort_by_key(|member| member.created_at);
+            sandbox.containers.lock().sort_by_key(|member| member.created_at);
             let metadata = sandbox.config.metadata.clone().unwrap_or_default();
             names.insert(sandbox_name(&metadata), sandbox.id.clone());
         }
@@ -55,14 +55,14 @@ impl Node {
 
     fn restore_sandbox(&self, record: SandboxRecord) -> Sandbox {
         let config = record.config.clone().unwrap_or_default();
-        let net = record.ready.then(|| self.attach(&record.id, &config, record.ip.parse().ok()));
+        let net = record.ready.then(|| self.attach_network(&record.id, &config, record.ip.parse().ok()));
         let net = net.and_then(|attached| {
             attached
                 .inspect_err(|error| tracing::warn!(sandbox = %record.id, %error, "sandbox lost its address"))
                 .ok()
         });
         // It was read when the sandbox was made.
-        Sandbox::from_record(record, net, Pool::new(&config).unwrap_or_default())
+        Sandbox::from_record(record, net, PodAccount::new(&config).unwrap_or_default())
     }
 
     fn restore_container(&self, sandbox: &Sandbox, mut record: ContainerRecord) -> Container {
@@ -77,6 +77,6 @@ impl Node {
             }
         }
         let path = log_path(&sandbox.config, record.config.as_ref());
-        Container::from_record(record, path, Arc::clone(&sandbox.pool))
+        Container::from_record(record, path, Arc::clone(&sandbox.account))
     }
 }

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Container;
-use crate::account::Pool;
+use crate::account::PodAccount;
 use crate::files::Volumes;
 use crate::host::SharedCompilation;
-use crate::program::Source;
+use crate::program::ProgramSource;
 use crate::record::SandboxRecord;
 
 /// A sandbox. Its configuration never changes.
@@ -28,11 +28,11 @@ pub(crate) struct Sandbox {
     pub(super) net: Mutex<Option<PodNet>>,
     pub(crate) volumes: Arc<Volumes>,
     /// What its containers share.
-    pub(super) pool: Arc<Pool>,
+    pub(super) account: Arc<PodAccount>,
     /// Its containers, oldest first.
-    pub(super) members: Mutex<Vec<Arc<Container>>>,
+    pub(super) containers: Mutex<Vec<Arc<Container>>>,
     /// Programs that it waits for, and since when.
-    wanted: Mutex<HashMap<Source, (Instant, SharedCompilation)>>,
+    compilations: Mutex<HashMap<ProgramSource, (Instant, SharedCompilation)>>,
 }
 
 impl fmt::Debug for Sandbox {
@@ -42,7 +42,7 @@ impl fmt::Debug for Sandbox {
 }
 
 impl Sandbox {
-    pub(super) fn from_record(record: SandboxRecord, net: Option<PodNet>, pool: Pool) -> Self {
+    pub(super) fn from_record(record: SandboxRecord, net: Option<PodNet>, account: PodAccount) -> Self {
         Self {
             id: record.id,
             config: record.config.unwrap_or_default(),
@@ -51,9 +51,9 @@ impl Sandbox {
             ip: record.ip,
             net: Mutex::new(net),
             volumes: Arc::default(),
-            pool: Arc::new(pool),
-            members: Mutex::default(),
-            wanted: Mutex::default(),
+            account: Arc::new(account),
+            containers: Mutex::default(),
+            compilations: Mutex::default(),
         }
     }
 
@@ -61,26 +61,26 @@ impl Sandbox {
     /// first attempt, so that one which has failed while nobody waited is reported and not begun again.
     pub(crate) fn retain_compilation(
         &self,
-        source: &Source,
+        source: &ProgramSource,
         program: SharedCompilation,
     ) -> (Instant, SharedCompilation) {
-        let mut wanted = self.wanted.lock();
-        let first = wanted.get(source).cloned().unwrap_or_else(|| (Instant::now(), program));
+        let mut compilations = self.compilations.lock();
+        let first = compilations.get(source).cloned().unwrap_or_else(|| (Instant::now(), program));
         if self.is_ready() {
-            wanted.insert(source.clone(), first.clone());
+            compilations.insert(source.clone(), first.clone());
         }
         first
     }
 
     /// Waits for a program no longer.
-    pub(super) fn forget(&self, source: &Source) {
-        self.wanted.lock().remove(source);
+    pub(super) fn release_compilation(&self, source: &ProgramSource) {
+        self.compilations.lock().remove(source);
     }
 
     /// Takes the sandbox off the network; none if that was done before.
-    pub(super) fn leave(&self) -> Option<PodNet> {
+    pub(super) fn mark_not_ready(&self) -> Option<PodNet> {
         let net = self.net.lock().take();
-        self.wanted.lock().clear();
+        self.compilations.lock().clear();
         net
     }
 
@@ -97,7 +97,7 @@ impl Sandbox {
 
     /// Its containers, oldest first.
     pub(crate) fn containers(&self) -> Vec<Arc<Container>> {
-        self.members.lock().clone()
+        self.containers.lock().clone()
     }
 
     pub(crate) fn net(&self) -> Option<PodNet> {

@@ -12,7 +12,7 @@ use coracle_cri::{HOST_ALIASES, HOSTNAMES};
 use coracle_network::{AttachSpec, HostPort, PodNet};
 
 use super::{Node, NodeError, OBJECTS_MAX, Sandbox, new_id, now_ns, sandbox_name};
-use crate::account::Pool;
+use crate::account::PodAccount;
 use crate::dns;
 use crate::files::proc::SYSCTLS;
 use crate::record::SandboxRecord;
@@ -32,13 +32,13 @@ impl Node {
         }
         let id = new_id();
         let name = sandbox_name(metadata);
-        self.reserve(&name, &id)?;
-        self.join(id, config, handler).inspect_err(|_| {
+        self.reserve_name(&name, &id)?;
+        self.create_sandbox(id, config, handler).inspect_err(|_| {
             self.names.lock().remove(&name);
         })
     }
 
-    fn reserve(&self, name: &str, id: &str) -> Result<(), NodeError> {
+    fn reserve_name(&self, name: &str, id: &str) -> Result<(), NodeError> {
         match self.names.lock().entry(name.to_owned()) {
             Entry::Vacant(free) => {
                 free.insert(id.to_owned());
@@ -50,9 +50,14 @@ impl Node {
         }
     }
 
-    fn join(&self, id: String, config: PodSandboxConfig, handler: String) -> Result<Arc<Sandbox>, NodeError> {
-        let pool = Pool::new(&config)?;
-        let net = self.attach(&id, &config, None)?;
+    fn create_sandbox(
+        &self,
+        id: String,
+        config: PodSandboxConfig,
+        handler: String,
+    ) -> Result<Arc<Sandbox>, NodeError> {
+        let account = PodAccount::new(&config)?;
+        let net = self.attach_network(&id, &config, None)?;
         let record = SandboxRecord {
             id: id.clone(),
             config: Some(config),
@@ -65,14 +70,14 @@ impl Node {
             net.detach();
             return Err(error.into());
         }
-        let sandbox = Arc::new(Sandbox::from_record(record, Some(net), pool));
+        let sandbox = Arc::new(Sandbox::from_record(record, Some(net), account));
         self.sandboxes.write().insert(id, Arc::clone(&sandbox));
-        self.event(&sandbox.id, ContainerEventType::ContainerCreatedEvent, Some(&sandbox));
-        self.event(&sandbox.id, ContainerEventType::ContainerStartedEvent, Some(&sandbox));
+        self.emit_event(&sandbox.id, ContainerEventType::ContainerCreatedEvent, Some(&sandbox));
+        self.emit_event(&sandbox.id, ContainerEventType::ContainerStartedEvent, Some(&sandbox));
         Ok(sandbox)
     }
 
-    pub(super) fn attach(
+    pub(super) fn attach_network(
         &self,
         id: &str,
         config: &PodSandboxConfig,
@@ -90,7 +95,7 @@ impl Node {
             aliases: aliases(config),
             address,
             host_ports: host_ports(config),
-            shares_host: namespaces(config).is_some_and(|options| is_host(options.network)),
+            host_network: namespaces(config).is_some_and(|options| is_host(options.network)),
         })
     }
 
@@ -111,10 +116,10 @@ impl Node {
         for container in sandbox.containers() {
             self.stop(&container, Duration::ZERO).await?;
         }
-        let Some(net) = sandbox.leave() else { return Ok(()) };
+        let Some(net) = sandbox.mark_not_ready() else { return Ok(()) };
         net.detach();
         self.records.put_sandbox(&sandbox.to_record())?;
-        self.event(&sandbox.id, ContainerEventType::ContainerStoppedEvent, Some(&sandbox));
+        self.emit_event(&sandbox.id, ContainerEventType::ContainerStoppedEvent, Some(&sandbox));
         Ok(())
     }
 
@@ -133,7 +138,7 @@ impl Node {
         self.sandboxes.write().remove(&sandbox.id);
         let metadata = sandbox.config.metadata.clone().unwrap_or_default();
         self.names.lock().remove(&sandbox_name(&metadata));
-        self.event(&sandbox.id, ContainerEventType::ContainerDeletedEvent, Some(&sandbox));
+        self.emit_event(&sandbox.id, ContainerEventType::ContainerDeletedEvent, Some(&sandbox));
         Ok(())
     }
 }
@@ -157,9 +162,9 @@ fn aliases(config: &PodSandboxConfig) -> Vec<(String, IpAddr)> {
 
 /// The ports of the host that lead to the pod. SCTP is not carried.
 fn host_ports(config: &PodSandboxConfig) -> Vec<HostPort> {
-    let carried = config.port_mappings.iter().filter(|mapping| mapping.protocol() != Protocol::Sctp);
+    let supported = config.port_mappings.iter().filter(|mapping| mapping.protocol() != Protocol::Sctp);
     let port = |number: i32| u16::try_from(number).ok().filter(|port| *port != 0);
-    carried
+    supported
         .filter_map(|mapping| {
             Some(HostPort {
                 address: mapping.host_ip.parse().ok(),

@@ -25,18 +25,18 @@ pub(super) type Connecting = AbortOnDropHandle<std::result::Result<Stream, Error
 
 /// Connects to the first address of a name that answers.
 async fn dial(net: PodNet, name: String, port: u16) -> std::result::Result<Stream, Error> {
-    let mut failure = Error::NameNotFound(name.clone());
+    let mut last_error = Error::NameNotFound(name.clone());
     for address in net.lookup(&name).await? {
         match net.connect(SocketAddr::new(address, port)).await {
             Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(failure)
+    Err(last_error)
 }
 
 pub(super) fn connect(call: &mut Call<'_>, name: u32, length: u32, port: u32, opened: u32) -> Result<()> {
-    let name = call.memory.text(name, length, NAME_BYTES_MAX)?;
+    let name = call.memory.read_string(name, length, NAME_BYTES_MAX)?;
     let port = u16::try_from(port).ok().filter(|port| *port > 0).ok_or(Errno::Inval)?;
     let connecting = tokio::spawn(dial(call.guest.net().clone(), name, port));
     let fd = call.descriptors().add(Descriptor::Connecting(AbortOnDropHandle::new(connecting)))?;
@@ -49,9 +49,9 @@ pub(super) fn connected(call: &mut Call<'_>, fd: u32) -> Result<()> {
         Descriptor::Connection(_) => return Ok(()),
         _ => return Err(Errno::Notsock.into()),
     };
-    let settled = connecting.now_or_never().ok_or(Errno::Again)?;
+    let result = connecting.now_or_never().ok_or(Errno::Again)?;
     call.descriptors().remove(fd)?;
-    let stream = settled.map_err(|_| Errno::Io)?.map_err(|error| Errno::from(&error))?;
+    let stream = result.map_err(|_| Errno::Io)?.map_err(|error| Errno::from(&error))?;
     call.descriptors().replace(fd, Descriptor::Connection(Connection::new(stream, false)));
     Ok(())
 }

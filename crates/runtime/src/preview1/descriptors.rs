@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coracle_network::Bound;
+use coracle_network::BoundSocket;
 use tokio::sync::OwnedSemaphorePermit;
 use wasmtime_wasi::p2::bindings::cli::{
     stderr::Host as _, stdin::Host as _, stdout::Host as _, terminal_stderr::Host as _,
@@ -15,7 +15,7 @@ use super::connect::Connecting;
 use super::directory::Listing;
 use super::sockets::{Connection, ListeningSocket};
 use super::{Result, View};
-use crate::files::{BaseDirectory, FileDescription, Open, StandardStream};
+use crate::files::{BaseDirectory, FileDescription, OpenFile, StandardStream};
 use crate::spawn::Child;
 use crate::stdio::{Sink, Stdin};
 
@@ -89,19 +89,19 @@ pub(super) struct Directory {
     pub(super) preopened_as: Option<&'static str>,
     /// Its names, as far as they were read.
     pub(super) listing: Option<Listing>,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// A file that is open.
 pub(super) struct File {
-    pub(super) open: Open,
+    pub(super) open: OpenFile,
     pub(super) read: bool,
     pub(super) write: bool,
     /// Where the next byte is read or written.
     pub(super) position: u64,
     /// `fdflags`: of these, appending has an effect. Only devices of the host make a guest wait, unless it says not to.
     pub(super) flags: u16,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Everything that a module has open.
@@ -110,17 +110,17 @@ pub(super) struct Descriptors(BTreeMap<u32, Descriptor>);
 
 impl Descriptors {
     /// The standard streams, `sockets`, and the root directory.
-    pub(super) fn new(guest: &mut dyn View, sockets: Vec<Bound>) -> wasmtime::Result<Self> {
+    pub(super) fn new(guest: &mut dyn View, sockets: Vec<BoundSocket>) -> wasmtime::Result<Self> {
         let mut all = Vec::with_capacity(4 + sockets.len());
         for stream in [StandardStream::Input, StandardStream::Output, StandardStream::Error] {
             all.push(Descriptor::standard(guest, stream)?);
         }
         all.extend(sockets.into_iter().map(|bound| Descriptor::Listening(bound.into())));
         if let Some(root) = guest.root()
-            && let Some(turn) = root.open_file_permit()
+            && let Some(permit) = root.open_file_permit()
         {
             let base = root.base();
-            let root = Directory { base, preopened_as: Some("/"), listing: None, _turn: turn };
+            let root = Directory { base, preopened_as: Some("/"), listing: None, _permit: permit };
             all.push(Descriptor::Directory(root));
         }
         Ok(Self((0..).zip(all).collect()))
@@ -163,14 +163,14 @@ impl Descriptors {
         &mut self,
         opened: FileDescription,
         flags: u16,
-        turn: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) -> Result<u32> {
         self.add(match opened {
             FileDescription::Directory(base) => {
-                Descriptor::Directory(Directory { base, preopened_as: None, listing: None, _turn: turn })
+                Descriptor::Directory(Directory { base, preopened_as: None, listing: None, _permit: permit })
             }
             FileDescription::File { file: open, read, write } => {
-                Descriptor::File(File { open, read, write, position: 0, flags, _turn: turn })
+                Descriptor::File(File { open, read, write, position: 0, flags, _permit: permit })
             }
         })
     }
@@ -201,7 +201,7 @@ impl Descriptors {
     }
 
     /// A file or a directory, as something on a disk.
-    pub(super) fn opened(&self, fd: u32) -> Result<FileDescription> {
+    pub(super) fn description(&self, fd: u32) -> Result<FileDescription> {
         match self.get(fd)? {
             Descriptor::Directory(directory) => Ok(FileDescription::Directory(directory.base.clone())),
             Descriptor::File(file) => {

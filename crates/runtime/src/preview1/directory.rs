@@ -8,7 +8,7 @@ use super::abi::{Errno, Filetype, dirent};
 use super::descriptors::Descriptor;
 use super::io::blocking;
 use super::{Call, Result};
-use crate::files::{BaseDirectory, Names, hash};
+use crate::files::{BaseDirectory, DirStream, hash};
 
 /// `preopentype` of a directory.
 const PREOPENED_DIRECTORY: u32 = 0;
@@ -42,11 +42,11 @@ pub(super) fn fd_prestat_dir_name(call: &mut Call<'_>, fd: u32, path: u32, lengt
 
 /// The names of a directory while a guest reads them. It holds a part of them: one that goes back begins anew.
 pub(super) struct Listing {
-    names: Names,
+    names: DirStream,
     /// What was fetched, the first of which has the number `first`.
     fetched: VecDeque<Entry>,
     first: u64,
-    is_whole: bool,
+    is_exhausted: bool,
 }
 
 struct Entry {
@@ -60,17 +60,17 @@ impl Listing {
         let inode = hash(base.identity()?).0;
         let entry = |name: &str| Entry { name: name.to_owned(), kind: Filetype::Directory, inode };
         let fetched = [entry("."), entry("..")].into();
-        Ok(Self { names: base.list()?, fetched, first: 0, is_whole: false })
+        Ok(Self { names: base.list()?, fetched, first: 0, is_exhausted: false })
     }
 
     /// Makes sure that the entry of this number is there, unless there are fewer.
-    fn reach(&mut self, base: &BaseDirectory, number: u64) -> crate::files::FileResult<()> {
-        while !self.is_whole && number >= self.first + self.fetched.len() as u64 {
+    fn advance_to(&mut self, base: &BaseDirectory, cookie: u64) -> crate::files::FileResult<()> {
+        while !self.is_exhausted && cookie >= self.first + self.fetched.len() as u64 {
             // What is before it has been read.
             self.first += self.fetched.len() as u64;
             self.fetched.clear();
-            let names = self.names.fetch()?;
-            self.is_whole = names.is_empty();
+            let names = self.names.next_batch()?;
+            self.is_exhausted = names.is_empty();
             // Some may be gone by now.
             let entry = |(name, kind): (String, DescriptorType)| {
                 let inode = base.identity_of(&name).map_or(0, |identity| hash(identity).0);
@@ -86,19 +86,19 @@ impl Listing {
     fn read(
         &mut self,
         base: &BaseDirectory,
-        mut number: u64,
+        mut cookie: u64,
         bytes_min: usize,
     ) -> crate::files::FileResult<(Vec<u8>, u64)> {
         let mut bytes = Vec::new();
         while bytes.len() < bytes_min {
-            self.reach(base, number)?;
-            let index = usize::try_from(number - self.first)?;
+            self.advance_to(base, cookie)?;
+            let index = usize::try_from(cookie - self.first)?;
             let Some(entry) = self.fetched.get(index) else { break };
-            number += 1;
-            bytes.extend_from_slice(&dirent(number, entry.inode, entry.name.len() as u32, entry.kind));
+            cookie += 1;
+            bytes.extend_from_slice(&dirent(cookie, entry.inode, entry.name.len() as u32, entry.kind));
             bytes.extend_from_slice(entry.name.as_bytes());
         }
-        Ok((bytes, number))
+        Ok((bytes, cookie))
     }
 }
 
@@ -115,24 +115,24 @@ pub(super) async fn fd_readdir(
     cookie: u64,
     used: u32,
 ) -> Result<()> {
-    let room = call.memory.get_mut(buffer, length)?;
+    let out = call.memory.get_mut(buffer, length)?;
     let Descriptor::Directory(directory) = call.guest.state().descriptors.get_mut(fd)? else {
         return Err(Errno::Badf.into());
     };
     // A guest that begins again, or goes back, sees what is there now.
     let mut listing = directory.listing.take().filter(|listing| cookie > 0 && listing.first <= cookie);
     let (mut filled, mut number) = (0, cookie);
-    while filled < room.len() {
-        let (base, known, wanted) = (directory.base.clone(), listing.take(), room.len() - filled);
+    while filled < out.len() {
+        let (base, previous, remaining) = (directory.base.clone(), listing.take(), out.len() - filled);
         let (next, bytes, after) = blocking(move || {
-            let mut listing = known.map_or_else(|| Listing::new(&base), Ok)?;
-            let (bytes, after) = listing.read(&base, number, wanted.min(CHUNK_BYTES))?;
+            let mut listing = previous.map_or_else(|| Listing::new(&base), Ok)?;
+            let (bytes, after) = listing.read(&base, number, remaining.min(CHUNK_BYTES))?;
             Ok((listing, bytes, after))
         })
         .await?;
         (listing, number) = (Some(next), after);
-        let count = bytes.len().min(wanted);
-        room[filled..filled + count].copy_from_slice(&bytes[..count]);
+        let count = bytes.len().min(remaining);
+        out[filled..filled + count].copy_from_slice(&bytes[..count]);
         filled += count;
         if bytes.is_empty() {
             break;

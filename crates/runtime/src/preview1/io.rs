@@ -18,9 +18,9 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Does what may wait for the disk where that holds up nobody else.
 pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> files::FileResult<T> + Send + 'static,
+    operation: impl FnOnce() -> files::FileResult<T> + Send + 'static,
 ) -> Result<T> {
-    Ok(spawn_blocking(work).await?)
+    Ok(spawn_blocking(operation).await?)
 }
 
 impl From<StreamError> for Failure {
@@ -38,12 +38,12 @@ impl From<StreamError> for Failure {
 }
 
 /// Waits for some bytes of a stream; none at its end.
-pub(super) async fn read_stream(stream: &mut dyn InputStream, into: &mut [u8]) -> Result<usize> {
+pub(super) async fn read_stream(stream: &mut dyn InputStream, out: &mut [u8]) -> Result<usize> {
     loop {
-        match stream.blocking_read(into.len().min(CHUNK_BYTES)).await {
+        match stream.blocking_read(out.len().min(CHUNK_BYTES)).await {
             Ok(bytes) if bytes.is_empty() => {}
             Ok(bytes) => {
-                into[..bytes.len()].copy_from_slice(&bytes);
+                out[..bytes.len()].copy_from_slice(&bytes);
                 return Ok(bytes.len());
             }
             Err(StreamError::Closed) => return Ok(0),
@@ -57,27 +57,27 @@ pub(super) async fn write_stream(stream: &mut dyn OutputStream, bytes: Vec<u8>) 
     let count = bytes.len();
     let mut rest = Bytes::from(bytes);
     while !rest.is_empty() {
-        let room = stream.write_ready().await?;
-        stream.write(rest.split_to(room.min(rest.len())))?;
+        let capacity = stream.write_ready().await?;
+        stream.write(rest.split_to(capacity.min(rest.len())))?;
     }
     stream.flush()?;
     Ok(count)
 }
 
-async fn read_file(file: &File, into: &mut [u8], at: u64) -> Result<usize> {
+async fn read_file(file: &File, out: &mut [u8], offset: u64) -> Result<usize> {
     if !file.read {
         return Err(Errno::Badf.into());
     }
     // Of a device there may be as much as the guest has memory, and others wait for the thread.
-    let size = into.len().min(CHUNK_BYTES);
-    let into = &mut into[..size];
-    if let Some(count) = file.open.read_now(into, at) {
+    let size = out.len().min(CHUNK_BYTES);
+    let out = &mut out[..size];
+    if let Some(count) = file.open.try_read(out, offset) {
         return Ok(count);
     }
     let open = file.open.clone();
     let read = move || {
         let mut bytes = vec![0; size];
-        let count = open.read(&mut bytes, at)?;
+        let count = open.read(&mut bytes, offset)?;
         bytes.truncate(count);
         Ok(Bytes::from(bytes))
     };
@@ -85,12 +85,12 @@ async fn read_file(file: &File, into: &mut [u8], at: u64) -> Result<usize> {
         Some(device) => device.read(size).await?,
         None => blocking(read).await?,
     };
-    into[..bytes.len()].copy_from_slice(&bytes);
+    out[..bytes.len()].copy_from_slice(&bytes);
     Ok(bytes.len())
 }
 
 /// Writes everything, at the end of the file where no place is given.
-async fn write_file(file: &File, bytes: Vec<u8>, at: Option<u64>) -> Result<usize> {
+async fn write_file(file: &File, bytes: Vec<u8>, offset: Option<u64>) -> Result<usize> {
     if !file.write {
         return Err(Errno::Badf.into());
     }
@@ -98,11 +98,11 @@ async fn write_file(file: &File, bytes: Vec<u8>, at: Option<u64>) -> Result<usiz
     if let Some(device) = host_device(file, Interest::WRITABLE)? {
         return Ok(device.write(bytes.into()).await.map(|()| count)?);
     }
-    match file.open.write_now(&bytes, at) {
+    match file.open.try_write(&bytes, offset) {
         Some(written) => written?,
         None => {
             let open = file.open.clone();
-            blocking(move || open.write(&bytes, at)).await?;
+            blocking(move || open.write(&bytes, offset)).await?;
         }
     }
     Ok(count)
@@ -121,16 +121,16 @@ fn host_device(file: &File, interest: Interest) -> Result<Option<OpenDevice>> {
 pub(super) async fn fd_read(call: &mut Call<'_>, fd: u32, buffers: u32, count: u32, read: u32) -> Result<()> {
     let buffer = call.memory.first_buffer(buffers, count)?;
     let descriptor = call.guest.state().descriptors.get_mut(fd)?;
-    let into = call.memory.get_mut(buffer.at, buffer.length)?;
+    let out = call.memory.get_mut(buffer.ptr, buffer.length)?;
     let count = match descriptor {
-        _ if into.is_empty() => 0,
-        Descriptor::Input { stream, .. } => read_stream(&mut **stream, into).await?,
+        _ if out.is_empty() => 0,
+        Descriptor::Input { stream, .. } => read_stream(&mut **stream, out).await?,
         Descriptor::File(file) => {
-            let count = read_file(file, into, file.position).await?;
+            let count = read_file(file, out, file.position).await?;
             file.position += count as u64;
             count
         }
-        Descriptor::Connection(connection) => connection.read(into).await?,
+        Descriptor::Connection(connection) => connection.read(out).await?,
         _ => return Err(Errno::Badf.into()),
     };
     call.memory.write_u32(read, count as u32)
@@ -146,8 +146,8 @@ pub(super) async fn fd_pread(
 ) -> Result<()> {
     let buffer = call.memory.first_buffer(buffers, count)?;
     let file = &*call.guest.state().descriptors.seekable(fd)?;
-    let into = call.memory.get_mut(buffer.at, buffer.length)?;
-    let count = if into.is_empty() { 0 } else { read_file(file, into, offset).await? };
+    let out = call.memory.get_mut(buffer.ptr, buffer.length)?;
+    let count = if out.is_empty() { 0 } else { read_file(file, out, offset).await? };
     call.memory.write_u32(read, count as u32)
 }
 
@@ -214,13 +214,13 @@ pub(super) async fn fd_seek(
         _ => return Err(Errno::Inval.into()),
     };
     file.position = base.checked_add_signed(offset).ok_or(Errno::Inval)?;
-    let reached = file.position;
-    call.memory.write_u64(position, reached)
+    let current = file.position;
+    call.memory.write_u64(position, current)
 }
 
 pub(super) fn fd_tell(call: &mut Call<'_>, fd: u32, position: u32) -> Result<()> {
-    let reached = call.descriptors().seekable(fd)?.position;
-    call.memory.write_u64(position, reached)
+    let current = call.descriptors().seekable(fd)?.position;
+    call.memory.write_u64(position, current)
 }
 
 pub(super) fn fd_close(call: &mut Call<'_>, fd: u32) -> Result<()> {
@@ -265,18 +265,18 @@ pub(super) fn fd_fdstat_get(call: &mut Call<'_>, fd: u32, stat: u32) -> Result<(
         Descriptor::Input { is_terminal, .. } => stream(*is_terminal, rights::FD_READ),
         Descriptor::Output { is_terminal, .. } => stream(*is_terminal, rights::FD_WRITE),
         Descriptor::Directory(directory) => {
-            let own = if directory.preopened_as.is_some() {
-                OF_ROOT
+            let base = if directory.preopened_as.is_some() {
+                PREOPEN_RIGHTS
             } else {
-                of_directory(directory.base.is_writable())
+                directory_rights(directory.base.is_writable())
             };
-            (Filetype::Directory, 0, own, own | OF_FILES)
+            (Filetype::Directory, 0, base, base | FILE_RIGHTS)
         }
         Descriptor::File(file) => {
             let unread = if file.read { 0 } else { rights::FD_READ | rights::FD_READDIR };
             let unwritten = if file.write { 0 } else { rights::FD_WRITE };
-            let own = rights::ALL & !unread & !unwritten;
-            (file.open.kind().into(), file.flags, own, own)
+            let base = rights::ALL & !unread & !unwritten;
+            (file.open.kind().into(), file.flags, base, base)
         }
         Descriptor::Process(_) => (Filetype::Unknown, 0, rights::POLL_FD_READWRITE, 0),
         Descriptor::Connecting(_) => socket(false, 0),
@@ -292,7 +292,7 @@ pub(super) fn fd_fdstat_get(call: &mut Call<'_>, fd: u32, stat: u32) -> Result<(
 }
 
 /// What libraries expect of a directory that was open from the start.
-const OF_ROOT: u64 = rights::PATH_CREATE_DIRECTORY
+const PREOPEN_RIGHTS: u64 = rights::PATH_CREATE_DIRECTORY
     | rights::PATH_CREATE_FILE
     | rights::PATH_LINK_SOURCE
     | rights::PATH_LINK_TARGET
@@ -310,7 +310,7 @@ const OF_ROOT: u64 = rights::PATH_CREATE_DIRECTORY
     | rights::FD_FILESTAT_SET_TIMES;
 
 /// And of the files in it.
-const OF_FILES: u64 = rights::FD_DATASYNC
+const FILE_RIGHTS: u64 = rights::FD_DATASYNC
     | rights::FD_READ
     | rights::FD_SEEK
     | rights::FD_FDSTAT_SET_FLAGS
@@ -325,7 +325,7 @@ const OF_FILES: u64 = rights::FD_DATASYNC
     | rights::POLL_FD_READWRITE;
 
 /// What may be done with any other directory.
-fn of_directory(is_writable: bool) -> u64 {
+fn directory_rights(is_writable: bool) -> u64 {
     let never = rights::FD_SEEK | rights::FD_FILESTAT_SET_SIZE | rights::PATH_FILESTAT_SET_SIZE;
     let unwritten = if is_writable { 0 } else { rights::FD_WRITE };
     rights::ALL & !never & !unwritten
@@ -362,7 +362,7 @@ pub(super) async fn fd_filestat_get(call: &mut Call<'_>, fd: u32, stat: u32) -> 
         }
         Descriptor::Process(_) => Filetype::Unknown,
         Descriptor::Directory(_) | Descriptor::File(_) => {
-            let opened = call.descriptors().opened(fd)?;
+            let opened = call.descriptors().description(fd)?;
             let (data, identity) = blocking(move || Ok((opened.stat()?, opened.identity()?))).await?;
             let bytes = filestat(version, Some(&data), data.type_.into(), hash(identity).0);
             return call.memory.write(stat, &bytes);
@@ -388,6 +388,6 @@ pub(super) async fn fd_filestat_set_times(
     flags: u32,
 ) -> Result<()> {
     let times = new_times(accessed, modified, flags)?;
-    let opened: FileDescription = call.descriptors().opened(fd)?;
+    let opened: FileDescription = call.descriptors().description(fd)?;
     blocking(move || opened.set_times(times)).await
 }

@@ -14,44 +14,48 @@ pub(super) struct Memory<'a>(pub(super) &'a mut [u8]);
 /// A buffer of the guest: its address and its length, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Buffer {
-    pub(super) at: u32,
+    pub(super) ptr: u32,
     pub(super) length: u32,
 }
 
-fn outside(at: u32, length: u64) -> Failure {
+fn out_of_bounds(ptr: u32, length: u64) -> Failure {
     Failure::Trap(wasmtime::Error::msg(format!(
-        "{length} bytes at address {at:#x} were passed to a system call, which are not in the memory"
+        "{length} bytes at address {ptr:#x} were passed to a system call, which are not in the memory"
     )))
 }
 
 impl Memory<'_> {
-    pub(super) fn get(&self, at: u32, length: u32) -> Result<&[u8]> {
-        let start = at as usize;
-        self.0.get(start..start.saturating_add(length as usize)).ok_or_else(|| outside(at, length.into()))
+    pub(super) fn get(&self, ptr: u32, length: u32) -> Result<&[u8]> {
+        let start = ptr as usize;
+        self.0
+            .get(start..start.saturating_add(length as usize))
+            .ok_or_else(|| out_of_bounds(ptr, length.into()))
     }
 
-    pub(super) fn get_mut(&mut self, at: u32, length: u32) -> Result<&mut [u8]> {
-        let start = at as usize;
-        self.0.get_mut(start..start.saturating_add(length as usize)).ok_or_else(|| outside(at, length.into()))
+    pub(super) fn get_mut(&mut self, ptr: u32, length: u32) -> Result<&mut [u8]> {
+        let start = ptr as usize;
+        self.0
+            .get_mut(start..start.saturating_add(length as usize))
+            .ok_or_else(|| out_of_bounds(ptr, length.into()))
     }
 
-    pub(super) fn write(&mut self, at: u32, bytes: &[u8]) -> Result<()> {
-        let length = u32::try_from(bytes.len()).map_err(|_| outside(at, bytes.len() as u64))?;
-        self.get_mut(at, length)?.copy_from_slice(bytes);
+    pub(super) fn write(&mut self, ptr: u32, bytes: &[u8]) -> Result<()> {
+        let length = u32::try_from(bytes.len()).map_err(|_| out_of_bounds(ptr, bytes.len() as u64))?;
+        self.get_mut(ptr, length)?.copy_from_slice(bytes);
         Ok(())
     }
 
-    pub(super) fn write_u32(&mut self, at: u32, value: u32) -> Result<()> {
-        self.write(at, &value.to_le_bytes())
+    pub(super) fn write_u32(&mut self, ptr: u32, value: u32) -> Result<()> {
+        self.write(ptr, &value.to_le_bytes())
     }
 
-    pub(super) fn write_u64(&mut self, at: u32, value: u64) -> Result<()> {
-        self.write(at, &value.to_le_bytes())
+    pub(super) fn write_u64(&mut self, ptr: u32, value: u64) -> Result<()> {
+        self.write(ptr, &value.to_le_bytes())
     }
 
     /// A path or the like, of at most `bytes_max` bytes.
-    pub(super) fn text(&self, at: u32, length: u32, bytes_max: usize) -> Result<String> {
-        let bytes = self.get(at, length)?;
+    pub(super) fn read_string(&self, ptr: u32, length: u32, bytes_max: usize) -> Result<String> {
+        let bytes = self.get(ptr, length)?;
         if bytes.len() > bytes_max {
             return Err(Errno::Nametoolong.into());
         }
@@ -59,26 +63,26 @@ impl Memory<'_> {
     }
 
     /// The buffers of a list that are not empty.
-    pub(super) fn buffers(&self, at: u32, count: u32) -> Result<Vec<Buffer>> {
+    pub(super) fn buffers(&self, ptr: u32, count: u32) -> Result<Vec<Buffer>> {
         if count > BUFFERS_MAX {
             return Err(Errno::Inval.into());
         }
-        let list = self.get(at, count * 8)?;
+        let list = self.get(ptr, count * 8)?;
         let number = |bytes: &[u8]| u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
-        let all = list.chunks_exact(8).map(|pair| Buffer { at: number(pair), length: number(&pair[4..]) });
+        let all = list.chunks_exact(8).map(|pair| Buffer { ptr: number(pair), length: number(&pair[4..]) });
         Ok(all.filter(|buffer| buffer.length > 0).collect())
     }
 
     /// The first buffer of a list that is not empty, which is enough to read into; an empty one where there is none.
-    pub(super) fn first_buffer(&self, at: u32, count: u32) -> Result<Buffer> {
-        Ok(self.buffers(at, count)?.first().copied().unwrap_or(Buffer { at: 0, length: 0 }))
+    pub(super) fn first_buffer(&self, ptr: u32, count: u32) -> Result<Buffer> {
+        Ok(self.buffers(ptr, count)?.first().copied().unwrap_or(Buffer { ptr: 0, length: 0 }))
     }
 
     /// What is in these buffers, at most `bytes_max` bytes of it.
     pub(super) fn gather(&self, buffers: &[Buffer], bytes_max: usize) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         for buffer in buffers {
-            let part = self.get(buffer.at, buffer.length)?;
+            let part = self.get(buffer.ptr, buffer.length)?;
             bytes.extend_from_slice(&part[..part.len().min(bytes_max - bytes.len())]);
             if bytes.len() == bytes_max {
                 break;
@@ -96,9 +100,9 @@ mod tests {
     fn nothing_outside_is_reached() {
         let mut bytes = [0; 32];
         let mut memory = Memory(&mut bytes);
-        for (at, length) in [(33, 0), (32, 1), (0, 33), (u32::MAX, 1), (u32::MAX, u32::MAX), (1, u32::MAX)] {
-            assert!(matches!(memory.get(at, length), Err(Failure::Trap(_))), "{at} {length}");
-            assert!(matches!(memory.get_mut(at, length), Err(Failure::Trap(_))), "{at} {length}");
+        for (ptr, length) in [(33, 0), (32, 1), (0, 33), (u32::MAX, 1), (u32::MAX, u32::MAX), (1, u32::MAX)] {
+            assert!(matches!(memory.get(ptr, length), Err(Failure::Trap(_))), "{ptr} {length}");
+            assert!(matches!(memory.get_mut(ptr, length), Err(Failure::Trap(_))), "{ptr} {length}");
         }
         assert!(memory.get(32, 0).is_ok());
         assert!(memory.write_u64(25, 1).is_err());
@@ -108,8 +112,8 @@ mod tests {
     fn buffers_are_gathered_up_to_a_limit() {
         let mut bytes = *b"abcdefgh................        ";
         let mut memory = Memory(&mut bytes);
-        for (index, (at, length)) in [(0_u32, 3_u32), (9, 0), (5, 2)].into_iter().enumerate() {
-            memory.write_u32(8 + index as u32 * 8, at).unwrap();
+        for (index, (ptr, length)) in [(0_u32, 3_u32), (9, 0), (5, 2)].into_iter().enumerate() {
+            memory.write_u32(8 + index as u32 * 8, ptr).unwrap();
             memory.write_u32(12 + index as u32 * 8, length).unwrap();
         }
         let buffers = memory.buffers(8, 3).unwrap();
@@ -117,6 +121,6 @@ mod tests {
         assert_eq!(memory.gather(&buffers, 100).unwrap(), b"abcfg");
         assert_eq!(memory.gather(&buffers, 4).unwrap(), b"abcf");
         assert!(matches!(memory.buffers(0, BUFFERS_MAX + 1), Err(Failure::Errno(Errno::Inval))));
-        assert!(matches!(memory.text(8, 24, 4), Err(Failure::Errno(Errno::Nametoolong))));
+        assert!(matches!(memory.read_string(8, 24, 4), Err(Failure::Errno(Errno::Nametoolong))));
     }
 }

@@ -21,14 +21,14 @@ mod process;
 mod processes;
 mod sockets;
 
-use coracle_network::{Bound, PodNet};
+use coracle_network::{BoundSocket, PodNet};
 use wasmtime::component::ResourceTable;
 use wasmtime::{Caller, Extern, Linker};
 use wasmtime_wasi::cli::WasiCliCtxView;
 use wasmtime_wasi::clocks::WasiClocksCtxView;
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
-use crate::files::Root;
+use crate::files::ContainerFs;
 use crate::spawn::Spawner;
 pub(crate) use abi::Errno;
 use abi::Version;
@@ -57,7 +57,7 @@ pub(crate) trait View: Send {
     fn clocks(&mut self) -> WasiClocksCtxView<'_>;
     fn net(&self) -> &PodNet;
     /// The container's files; none for functions.
-    fn root(&self) -> Option<&Root>;
+    fn root(&self) -> Option<&ContainerFs>;
     /// None for functions.
     fn spawner(&self) -> Option<&Spawner>;
 }
@@ -67,7 +67,7 @@ pub(crate) trait View: Send {
 pub(crate) struct State {
     descriptors: Descriptors,
     /// Sockets that were opened for it; they come before its directories.
-    listening: u32,
+    listen_fds: u32,
 }
 
 impl State {
@@ -75,9 +75,9 @@ impl State {
     ///
     /// # Errors
     /// When a standard stream cannot be had.
-    pub(crate) fn new(guest: &mut dyn View, sockets: Vec<Bound>) -> wasmtime::Result<Self> {
-        let listening = u32::try_from(sockets.len()).unwrap_or(u32::MAX);
-        Ok(Self { descriptors: Descriptors::new(guest, sockets)?, listening })
+    pub(crate) fn new(guest: &mut dyn View, sockets: Vec<BoundSocket>) -> wasmtime::Result<Self> {
+        let listen_fds = u32::try_from(sockets.len()).unwrap_or(u32::MAX);
+        Ok(Self { descriptors: Descriptors::new(guest, sockets)?, listen_fds })
     }
 }
 
@@ -128,7 +128,7 @@ impl<'a> Call<'a> {
 }
 
 /// The number that a function returns.
-fn answer(outcome: Result<()>) -> wasmtime::Result<i32> {
+fn to_errno(outcome: Result<()>) -> wasmtime::Result<i32> {
     match outcome {
         Ok(()) => Ok(0),
         Err(Failure::Errno(errno)) => Ok(errno as i32),
@@ -146,7 +146,7 @@ macro_rules! define {
             $module,
             stringify!($name),
             move |mut caller: Caller<'_, T>, $($argument: $kind),*| -> wasmtime::Result<i32> {
-                answer($function(&mut Call::new(&mut caller, $version)?, $($argument),*))
+                to_errno($function(&mut Call::new(&mut caller, $version)?, $($argument),*))
             },
         )?;
     };
@@ -156,7 +156,7 @@ macro_rules! define {
             stringify!($name),
             move |mut caller: Caller<'_, T>, ($($argument,)*): ($($kind,)*)| {
                 Box::new(async move {
-                    answer($function(&mut Call::new(&mut caller, $version)?, $($argument),*).await)
+                    to_errno($function(&mut Call::new(&mut caller, $version)?, $($argument),*).await)
                 })
             },
         )?;
@@ -238,11 +238,11 @@ fn add<T: View + 'static>(
             (old_fd: u32, old: u32, old_length: u32, new_fd: u32, new: u32, new_length: u32);
         later path_symlink: paths::path_symlink, (old: u32, old_length: u32, fd: u32, new: u32, new_length: u32);
         later path_unlink_file: paths::path_unlink_file, (fd: u32, path: u32, length: u32);
-        later poll_oneoff: poll::poll_oneoff, (subscriptions: u32, events: u32, count: u32, happened: u32);
+        later poll_oneoff: poll::poll_oneoff, (subscriptions: u32, events: u32, count: u32, event_count: u32);
         now proc_raise: process::proc_raise, (signal: u32);
         later sched_yield: process::sched_yield, ();
         later random_get: process::random_get, (buffer: u32, length: u32);
-        later sock_recv: sockets::sock_recv, (fd: u32, buffers: u32, count: u32, flags: u32, read: u32, told: u32);
+        later sock_recv: sockets::sock_recv, (fd: u32, buffers: u32, count: u32, flags: u32, read: u32, out_flags: u32);
         later sock_send: sockets::sock_send, (fd: u32, buffers: u32, count: u32, flags: u32, written: u32);
         now sock_shutdown: sockets::sock_shutdown, (fd: u32, how: u32);
     }

@@ -15,7 +15,7 @@ use crate::files::{BaseDirectory, FileDescription, NewTimes, PATH_BYTES_MAX, has
 const SYMLINK_FOLLOW: u32 = 1;
 
 /// `oflags`, in the order of their bits.
-const HOW: [OpenFlags; 4] =
+const OFLAGS: [OpenFlags; 4] =
     [OpenFlags::CREATE, OpenFlags::DIRECTORY, OpenFlags::EXCLUSIVE, OpenFlags::TRUNCATE];
 
 fn base(call: &mut Call<'_>, fd: u32) -> Result<BaseDirectory> {
@@ -26,8 +26,8 @@ fn base(call: &mut Call<'_>, fd: u32) -> Result<BaseDirectory> {
 }
 
 /// A directory, and a path below it.
-fn place(call: &mut Call<'_>, fd: u32, at: u32, length: u32) -> Result<(BaseDirectory, String)> {
-    Ok((base(call, fd)?, call.memory.text(at, length, PATH_BYTES_MAX)?))
+fn base_and_path(call: &mut Call<'_>, fd: u32, ptr: u32, length: u32) -> Result<(BaseDirectory, String)> {
+    Ok((base(call, fd)?, call.memory.read_string(ptr, length, PATH_BYTES_MAX)?))
 }
 
 pub(super) fn follows(flags: u32) -> Result<bool> {
@@ -36,10 +36,10 @@ pub(super) fn follows(flags: u32) -> Result<bool> {
 
 /// Times that a guest sets, of which each may stay as it is or be the present one (`fstflags`).
 pub(super) fn new_times(accessed: u64, modified: u64, flags: u32) -> Result<NewTimes> {
-    let time = |given: u64, set: bool, now: bool| -> Result<Option<SystemTime>> {
+    let time = |nanos: u64, set: bool, now: bool| -> Result<Option<SystemTime>> {
         match (set, now) {
             (true, true) => Err(Errno::Inval.into()),
-            (true, false) => Ok(Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(given))),
+            (true, false) => Ok(Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos))),
             (false, now) => Ok(now.then(SystemTime::now)),
         }
     };
@@ -50,8 +50,8 @@ pub(super) fn new_times(accessed: u64, modified: u64, flags: u32) -> Result<NewT
     Ok((time(accessed, has(0), has(1))?, time(modified, has(2), has(3))?))
 }
 
-pub(super) async fn path_create_directory(call: &mut Call<'_>, fd: u32, at: u32, length: u32) -> Result<()> {
-    let (base, path) = place(call, fd, at, length)?;
+pub(super) async fn path_create_directory(call: &mut Call<'_>, fd: u32, ptr: u32, length: u32) -> Result<()> {
+    let (base, path) = base_and_path(call, fd, ptr, length)?;
     blocking(move || base.create_directory(&path)).await
 }
 
@@ -59,11 +59,11 @@ pub(super) async fn path_filestat_get(
     call: &mut Call<'_>,
     fd: u32,
     flags: u32,
-    at: u32,
+    ptr: u32,
     length: u32,
     stat: u32,
 ) -> Result<()> {
-    let ((base, path), follow) = (place(call, fd, at, length)?, follows(flags)?);
+    let ((base, path), follow) = (base_and_path(call, fd, ptr, length)?, follows(flags)?);
     let (data, identity) = blocking(move || base.stat_at(&path, follow)).await?;
     let bytes = filestat(call.version, Some(&data), data.type_.into(), hash(identity).0);
     call.memory.write(stat, &bytes)
@@ -73,14 +73,14 @@ pub(super) async fn path_filestat_set_times(
     call: &mut Call<'_>,
     fd: u32,
     flags: u32,
-    at: u32,
+    ptr: u32,
     length: u32,
     accessed: u64,
     modified: u64,
-    which: u32,
+    fstflags: u32,
 ) -> Result<()> {
-    let times = new_times(accessed, modified, which)?;
-    let ((base, path), follow) = (place(call, fd, at, length)?, follows(flags)?);
+    let times = new_times(accessed, modified, fstflags)?;
+    let ((base, path), follow) = (base_and_path(call, fd, ptr, length)?, follows(flags)?);
     blocking(move || base.set_times_at(&path, follow, times)).await
 }
 
@@ -94,8 +94,8 @@ pub(super) async fn path_link(
     new: u32,
     new_length: u32,
 ) -> Result<()> {
-    let (from, old) = place(call, old_fd, old, old_length)?;
-    let (to, new) = place(call, new_fd, new, new_length)?;
+    let (from, old) = base_and_path(call, old_fd, old, old_length)?;
+    let (to, new) = base_and_path(call, new_fd, new, new_length)?;
     if follows(flags)? {
         return Err(Errno::Inval.into());
     }
@@ -106,63 +106,64 @@ pub(super) async fn path_open(
     call: &mut Call<'_>,
     fd: u32,
     lookup: u32,
-    at: u32,
+    ptr: u32,
     length: u32,
-    how: u32,
+    oflags: u32,
     rights: u64,
     _inheriting: u64,
     flags: u32,
     opened: u32,
 ) -> Result<()> {
-    let (path, follow) = (call.memory.text(at, length, PATH_BYTES_MAX)?, follows(lookup)?);
+    let (path, follow) = (call.memory.read_string(ptr, length, PATH_BYTES_MAX)?, follows(lookup)?);
     let flags = u16::try_from(flags).ok().filter(|flags| flags & !fdflags::ALL == 0).ok_or(Errno::Inval)?;
-    if how >= 1 << HOW.len() {
+    if oflags >= 1 << OFLAGS.len() {
         return Err(Errno::Inval.into());
     }
-    let set = (0..).zip(HOW).filter(|(bit, _)| how & (1 << bit) != 0);
-    let how = set.fold(OpenFlags::empty(), |all, (_, flag)| all | flag);
+    let set = (0..).zip(OFLAGS).filter(|(bit, _)| oflags & (1 << bit) != 0);
+    let oflags = set.fold(OpenFlags::empty(), |all, (_, flag)| all | flag);
     let mut access = DescriptorFlags::empty();
-    for (is_asked, flag) in [
+    for (is_requested, flag) in [
         (rights & rights::FD_READ != 0, DescriptorFlags::READ),
         (rights & rights::FD_WRITE != 0, DescriptorFlags::WRITE),
         (flags & fdflags::SYNC != 0, DescriptorFlags::FILE_INTEGRITY_SYNC),
         (flags & fdflags::DSYNC != 0, DescriptorFlags::DATA_INTEGRITY_SYNC),
         (flags & fdflags::RSYNC != 0, DescriptorFlags::REQUESTED_WRITE_SYNC),
     ] {
-        access |= if is_asked { flag } else { DescriptorFlags::empty() };
+        access |= if is_requested { flag } else { DescriptorFlags::empty() };
     }
     let base = call.descriptors().directory(fd)?.base.clone();
-    let turn = call.guest.root().and_then(|root| root.open_file_permit()).ok_or(Errno::Nomem)?;
-    let found = blocking(move || base.open(&path, follow, how, access)).await?;
-    let standard = if let FileDescription::File { file, .. } = &found { file.standard() } else { None };
-    let number = match standard {
+    let permit = call.guest.root().and_then(|root| root.open_file_permit()).ok_or(Errno::Nomem)?;
+    let found = blocking(move || base.open(&path, follow, oflags, access)).await?;
+    let standard =
+        if let FileDescription::File { file, .. } = &found { file.standard_stream() } else { None };
+    let new_fd = match standard {
         Some(stream) => {
             let descriptor = Descriptor::standard(call.guest, stream).map_err(Failure::Trap)?;
             call.descriptors().add(descriptor)?
         }
-        None => call.descriptors().add_opened(found, flags, turn)?,
+        None => call.descriptors().add_opened(found, flags, permit)?,
     };
-    call.memory.write_u32(opened, number)
+    call.memory.write_u32(opened, new_fd)
 }
 
 pub(super) async fn path_readlink(
     call: &mut Call<'_>,
     fd: u32,
-    at: u32,
+    ptr: u32,
     length: u32,
     buffer: u32,
     buffer_length: u32,
     used: u32,
 ) -> Result<()> {
-    let (base, path) = place(call, fd, at, length)?;
+    let (base, path) = base_and_path(call, fd, ptr, length)?;
     let target = blocking(move || base.read_link(&path)).await?;
     let bytes = &target.as_bytes()[..target.len().min(buffer_length as usize)];
     call.memory.write(buffer, bytes)?;
     call.memory.write_u32(used, bytes.len() as u32)
 }
 
-pub(super) async fn path_remove_directory(call: &mut Call<'_>, fd: u32, at: u32, length: u32) -> Result<()> {
-    let (base, path) = place(call, fd, at, length)?;
+pub(super) async fn path_remove_directory(call: &mut Call<'_>, fd: u32, ptr: u32, length: u32) -> Result<()> {
+    let (base, path) = base_and_path(call, fd, ptr, length)?;
     blocking(move || base.remove_directory(&path)).await
 }
 
@@ -175,8 +176,8 @@ pub(super) async fn path_rename(
     new: u32,
     new_length: u32,
 ) -> Result<()> {
-    let (from, old) = place(call, old_fd, old, old_length)?;
-    let (to, new) = place(call, new_fd, new, new_length)?;
+    let (from, old) = base_and_path(call, old_fd, old, old_length)?;
+    let (to, new) = base_and_path(call, new_fd, new, new_length)?;
     blocking(move || from.rename(&old, &to, &new)).await
 }
 
@@ -188,12 +189,12 @@ pub(super) async fn path_symlink(
     new: u32,
     new_length: u32,
 ) -> Result<()> {
-    let target = call.memory.text(old, old_length, PATH_BYTES_MAX)?;
-    let (base, path) = place(call, fd, new, new_length)?;
+    let target = call.memory.read_string(old, old_length, PATH_BYTES_MAX)?;
+    let (base, path) = base_and_path(call, fd, new, new_length)?;
     blocking(move || base.create_link(&target, &path)).await
 }
 
-pub(super) async fn path_unlink_file(call: &mut Call<'_>, fd: u32, at: u32, length: u32) -> Result<()> {
-    let (base, path) = place(call, fd, at, length)?;
+pub(super) async fn path_unlink_file(call: &mut Call<'_>, fd: u32, ptr: u32, length: u32) -> Result<()> {
+    let (base, path) = base_and_path(call, fd, ptr, length)?;
     blocking(move || base.remove_file(&path)).await
 }

@@ -38,7 +38,7 @@ struct Subscription {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    At(Instant),
+    Deadline(Instant),
     Readable(u32),
     Writable(u32),
 }
@@ -50,21 +50,21 @@ pub(super) async fn poll_oneoff(
     subscriptions: u32,
     events: u32,
     count: u32,
-    happened: u32,
+    event_count: u32,
 ) -> Result<()> {
     if count == 0 || count > SUBSCRIPTIONS_MAX {
         return Err(Errno::Inval.into());
     }
     // Both must be there before anybody waits.
     call.memory.get(events, count * EVENT_BYTES)?;
-    let subscriptions = read(call, subscriptions, count)?;
-    let wanted: BTreeSet<Event> = subscriptions.iter().map(|one| one.event).collect();
-    let ready = wait(&mut call.guest.state().descriptors, &wanted).await?;
-    let mut at = events;
+    let subscriptions = read_subscriptions(call, subscriptions, count)?;
+    let subscribed: BTreeSet<Event> = subscriptions.iter().map(|one| one.event).collect();
+    let ready = wait(&mut call.guest.state().descriptors, &subscribed).await?;
+    let mut offset = events;
     for subscription in subscriptions.iter().filter(|one| ready.contains(&one.event)) {
         let (kind, bytes, flags) = match subscription.event {
-            Event::At(_) => (CLOCK, 0, 0),
-            Event::Readable(fd) => (FD_READ, 1, if is_at_end(call, fd).await? { HANGUP } else { 0 }),
+            Event::Deadline(_) => (CLOCK, 0, 0),
+            Event::Readable(fd) => (FD_READ, 1, if is_at_eof(call, fd).await? { HANGUP } else { 0 }),
             Event::Writable(_) => (FD_WRITE, 1, 0),
         };
         let mut event = [0; EVENT_BYTES as usize];
@@ -72,29 +72,30 @@ pub(super) async fn poll_oneoff(
         event[10] = kind;
         event[16..24].copy_from_slice(&u64::to_le_bytes(bytes));
         event[24..26].copy_from_slice(&u16::to_le_bytes(flags));
-        call.memory.write(at, &event)?;
-        at += EVENT_BYTES;
+        call.memory.write(offset, &event)?;
+        offset += EVENT_BYTES;
     }
-    call.memory.write_u32(happened, (at - events) / EVENT_BYTES)
+    call.memory.write_u32(event_count, (offset - events) / EVENT_BYTES)
 }
 
-fn read(call: &mut Call<'_>, at: u32, count: u32) -> Result<Vec<Subscription>> {
+fn read_subscriptions(call: &mut Call<'_>, offset: u32, count: u32) -> Result<Vec<Subscription>> {
     // Before 0.1 clocks had a number of the guest's own besides.
-    let (size, clock_at) = match call.version {
+    let (size, clock_offset) = match call.version {
         Version::Preview0 => (56, 24),
         Version::Preview1 => (48, 16),
     };
-    let bytes = call.memory.get(at, count * size)?.to_vec();
+    let bytes = call.memory.get(offset, count * size)?.to_vec();
     let (mono, real) = (now(call, MONOTONIC)?, now(call, REALTIME)?);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let subscription = |one: &[u8]| {
-        let u64_at =
-            |at: usize| one[at..at + 8].iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte));
-        let u32_at = |at: usize| u64_at(at) as u32;
+        let u64_at = |offset: usize| {
+            one[offset..offset + 8].iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte))
+        };
+        let u32_at = |offset: usize| u64_at(offset) as u32;
         let event = match one[8] {
             CLOCK => {
-                let (clock, time) = (u32_at(clock_at), u64_at(clock_at + 8));
-                let is_absolute = u32_at(clock_at + 24) as u16 & ABSTIME != 0;
+                let (clock, time) = (u32_at(clock_offset), u64_at(clock_offset + 8));
+                let is_absolute = u32_at(clock_offset + 24) as u16 & ABSTIME != 0;
                 let from_now = match (clock, is_absolute) {
                     (REALTIME | MONOTONIC, false) => time,
                     (REALTIME, true) => time.saturating_sub(real),
@@ -102,8 +103,10 @@ fn read(call: &mut Call<'_>, at: u32, count: u32) -> Result<Vec<Subscription>> {
                     _ => return Err(Errno::Inval.into()),
                 };
                 // Times that no clock reaches are as good as never.
-                let far = begun + Duration::from_secs(u32::MAX.into());
-                Event::At(begun.checked_add(Duration::from_nanos(from_now)).unwrap_or(far).min(far))
+                let far = started_at + Duration::from_secs(u32::MAX.into());
+                Event::Deadline(
+                    started_at.checked_add(Duration::from_nanos(from_now)).unwrap_or(far).min(far),
+                )
             }
             FD_READ => Event::Readable(u32_at(16)),
             FD_WRITE => Event::Writable(u32_at(16)),
@@ -115,14 +118,14 @@ fn read(call: &mut Call<'_>, at: u32, count: u32) -> Result<Vec<Subscription>> {
 }
 
 /// Waits for the first, and gives all that have happened by then.
-async fn wait(descriptors: &mut Descriptors, wanted: &BTreeSet<Event>) -> Result<BTreeSet<Event>> {
+async fn wait(descriptors: &mut Descriptors, subscribed: &BTreeSet<Event>) -> Result<BTreeSet<Event>> {
     let mut ready = BTreeSet::new();
     let mut waiting: Vec<Waiting<'_>> = Vec::new();
-    let known: BTreeSet<u32> = descriptors.iter_mut().map(|(fd, _)| fd).collect();
-    for event in wanted {
+    let open_fds: BTreeSet<u32> = descriptors.iter_mut().map(|(fd, _)| fd).collect();
+    for event in subscribed {
         match event {
-            Event::At(time) => waiting.push((*event, Box::pin(tokio::time::sleep_until(*time)))),
-            Event::Readable(fd) | Event::Writable(fd) if !known.contains(fd) => {
+            Event::Deadline(time) => waiting.push((*event, Box::pin(tokio::time::sleep_until(*time)))),
+            Event::Readable(fd) | Event::Writable(fd) if !open_fds.contains(fd) => {
                 return Err(Errno::Badf.into());
             }
             Event::Readable(_) | Event::Writable(_) => {}
@@ -130,7 +133,7 @@ async fn wait(descriptors: &mut Descriptors, wanted: &BTreeSet<Event>) -> Result
     }
     for (fd, descriptor) in descriptors.iter_mut() {
         let (read, write) = (Event::Readable(fd), Event::Writable(fd));
-        let (reads, writes) = (wanted.contains(&read), wanted.contains(&write));
+        let (reads, writes) = (subscribed.contains(&read), subscribed.contains(&write));
         match descriptor {
             _ if !reads && !writes => {}
             Descriptor::Input { stream, .. } if !writes => waiting.push((read, stream.ready())),
@@ -148,7 +151,7 @@ async fn wait(descriptors: &mut Descriptors, wanted: &BTreeSet<Event>) -> Result
             Descriptor::Process(child) if !writes => waiting.push((read, child.ready())),
             Descriptor::File(file) => {
                 let both = [(read, Interest::READABLE), (write, Interest::WRITABLE)];
-                for (event, interest) in both.into_iter().filter(|(event, _)| wanted.contains(event)) {
+                for (event, interest) in both.into_iter().filter(|(event, _)| subscribed.contains(event)) {
                     match file.open.host_device() {
                         Some(device) => waiting.push((event, Box::pin(device.ready(interest)))),
                         None => ready.extend([event]),
@@ -173,7 +176,7 @@ async fn wait(descriptors: &mut Descriptors, wanted: &BTreeSet<Event>) -> Result
 }
 
 /// Whether a file has nothing more to read.
-async fn is_at_end(call: &mut Call<'_>, fd: u32) -> Result<bool> {
+async fn is_at_eof(call: &mut Call<'_>, fd: u32) -> Result<bool> {
     let Descriptor::File(file) = call.descriptors().get(fd)? else { return Ok(false) };
     let (open, position) = (file.open.clone(), file.position);
     Ok(open.host_device().is_none() && blocking(move || open.stat()).await?.size <= position)

@@ -14,7 +14,7 @@ pub(super) const REALTIME: u32 = 0;
 pub(super) const MONOTONIC: u32 = 1;
 
 /// Random bytes that are made before other guests may go on, in about a millisecond.
-const RANDOM_BYTES_AT_ONCE: usize = 1 << 20;
+const RANDOM_CHUNK_BYTES: usize = 1 << 20;
 /// Tells a module how many sockets were opened for it, as systemd tells services.
 const LISTEN_FDS: &str = "LISTEN_FDS";
 
@@ -25,47 +25,47 @@ fn arguments(call: &mut Call<'_>) -> Result<Vec<String>> {
 /// `NAME=value`, each.
 fn environment(call: &mut Call<'_>) -> Result<Vec<String>> {
     let all = call.guest.cli().get_environment().map_err(Failure::Trap)?;
-    let listening = call.guest.state().listening;
-    let sockets = (listening > 0).then(|| format!("{LISTEN_FDS}={listening}"));
+    let listen_fds = call.guest.state().listen_fds;
+    let sockets = (listen_fds > 0).then(|| format!("{LISTEN_FDS}={listen_fds}"));
     Ok(all.into_iter().map(|(name, value)| format!("{name}={value}")).chain(sockets).collect())
 }
 
 /// Writes texts that end with a zero to `text`, and where each begins to `list`.
-fn write_texts(call: &mut Call<'_>, texts: &[String], mut list: u32, mut text: u32) -> Result<()> {
-    for one in texts {
+fn write_strings(call: &mut Call<'_>, strings: &[String], mut list: u32, mut text: u32) -> Result<()> {
+    for string in strings {
         call.memory.write_u32(list, text)?;
-        call.memory.write(text, one.as_bytes())?;
-        text = text.wrapping_add(one.len() as u32);
+        call.memory.write(text, string.as_bytes())?;
+        text = text.wrapping_add(string.len() as u32);
         call.memory.write(text, &[0])?;
         (list, text) = (list.wrapping_add(4), text.wrapping_add(1));
     }
     Ok(())
 }
 
-fn write_sizes(call: &mut Call<'_>, texts: &[String], count: u32, bytes: u32) -> Result<()> {
-    let total: usize = texts.iter().map(|text| text.len() + 1).sum();
-    call.memory.write_u32(count, u32::try_from(texts.len()).map_err(|_| Errno::Overflow)?)?;
+fn write_sizes(call: &mut Call<'_>, strings: &[String], count: u32, bytes: u32) -> Result<()> {
+    let total: usize = strings.iter().map(|text| text.len() + 1).sum();
+    call.memory.write_u32(count, u32::try_from(strings.len()).map_err(|_| Errno::Overflow)?)?;
     call.memory.write_u32(bytes, u32::try_from(total).map_err(|_| Errno::Overflow)?)
 }
 
 pub(super) fn args_get(call: &mut Call<'_>, list: u32, text: u32) -> Result<()> {
-    let texts = arguments(call)?;
-    write_texts(call, &texts, list, text)
+    let strings = arguments(call)?;
+    write_strings(call, &strings, list, text)
 }
 
 pub(super) fn args_sizes_get(call: &mut Call<'_>, count: u32, bytes: u32) -> Result<()> {
-    let texts = arguments(call)?;
-    write_sizes(call, &texts, count, bytes)
+    let strings = arguments(call)?;
+    write_sizes(call, &strings, count, bytes)
 }
 
 pub(super) fn environ_get(call: &mut Call<'_>, list: u32, text: u32) -> Result<()> {
-    let texts = environment(call)?;
-    write_texts(call, &texts, list, text)
+    let strings = environment(call)?;
+    write_strings(call, &strings, list, text)
 }
 
 pub(super) fn environ_sizes_get(call: &mut Call<'_>, count: u32, bytes: u32) -> Result<()> {
-    let texts = environment(call)?;
-    write_sizes(call, &texts, count, bytes)
+    let strings = environment(call)?;
+    write_sizes(call, &strings, count, bytes)
 }
 
 pub(super) fn clock_res_get(call: &mut Call<'_>, clock: u32, resolution: u32) -> Result<()> {
@@ -97,10 +97,10 @@ pub(super) fn now(call: &mut Call<'_>, clock: u32) -> Result<u64> {
 }
 
 pub(super) async fn random_get(call: &mut Call<'_>, buffer: u32, length: u32) -> Result<()> {
-    for part in call.memory.get_mut(buffer, length)?.chunks_mut(RANDOM_BYTES_AT_ONCE) {
+    for part in call.memory.get_mut(buffer, length)?.chunks_mut(RANDOM_CHUNK_BYTES) {
         rand::rng().fill_bytes(part);
         // Others of the same thread go on while somebody fills a whole memory.
-        if part.len() == RANDOM_BYTES_AT_ONCE {
+        if part.len() == RANDOM_CHUNK_BYTES {
             tokio::task::yield_now().await;
         }
     }

@@ -17,10 +17,10 @@ use super::descriptors::{Descriptor, Origin};
 use super::{Call, Result};
 use crate::files::PATH_BYTES_MAX;
 use crate::spawn::{Environment, SpawnError, Spawner};
-use crate::stdio::{Sink, Stdin, Stdio, ends};
+use crate::stdio::{Sink, Stdin, Stdio, pipe_pair};
 
 /// Bytes of arguments, and of variables, that a program is given: as `execve` takes them.
-const TEXTS_BYTES_MAX: usize = 2 << 20;
+const STRINGS_BYTES_MAX: usize = 2 << 20;
 
 impl From<SpawnError> for Errno {
     fn from(error: SpawnError) -> Self {
@@ -33,7 +33,7 @@ impl From<SpawnError> for Errno {
 }
 
 pub(super) fn pipe(call: &mut Call<'_>, reader: u32, writer: u32) -> Result<()> {
-    let (read, write) = ends();
+    let (read, write) = pipe_pair();
     let read = Descriptor::reader(Stdin::Shared(read));
     let read = call.descriptors().add(read)?;
     let write = Descriptor::writer(Sink::Shared(write));
@@ -43,8 +43,8 @@ pub(super) fn pipe(call: &mut Call<'_>, reader: u32, writer: u32) -> Result<()> 
 }
 
 /// Texts that end with a zero byte each.
-fn texts(call: &Call<'_>, at: u32, length: u32) -> Result<Vec<String>> {
-    let all = call.memory.text(at, length, TEXTS_BYTES_MAX)?;
+fn read_strings(call: &Call<'_>, ptr: u32, length: u32) -> Result<Vec<String>> {
+    let all = call.memory.read_string(ptr, length, STRINGS_BYTES_MAX)?;
     Ok(all.split_terminator('\0').map(str::to_owned).collect())
 }
 
@@ -82,11 +82,11 @@ pub(super) async fn spawn(
     errors: u32,
     process: u32,
 ) -> Result<()> {
-    let arguments = texts(call, arguments, arguments_length)?;
-    let variables = texts(call, environment, environment_length)?;
+    let arguments = read_strings(call, arguments, arguments_length)?;
+    let variables = read_strings(call, environment, environment_length)?;
     let pair = |text: String| text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
     let variables = variables.into_iter().map(pair).collect::<Option<_>>().ok_or(Errno::Inval)?;
-    let directory = call.memory.text(directory, directory_length, PATH_BYTES_MAX)?;
+    let directory = call.memory.read_string(directory, directory_length, PATH_BYTES_MAX)?;
     let spawner = call.guest.spawner().cloned().ok_or(Errno::Notsup)?;
     let stdio = Stdio {
         stdin: stdin(call, &spawner, input)?,
@@ -104,8 +104,8 @@ pub(super) async fn wait(call: &mut Call<'_>, process: u32, code: u32) -> Result
     let Descriptor::Process(child) = call.descriptors().get_mut(process)? else {
         return Err(ErrorCode::Invalid.into());
     };
-    let ended = child.wait().await;
-    call.memory.write_u32(code, (ended & 0xff) as u32)
+    let exit_code = child.wait().await;
+    call.memory.write_u32(code, (exit_code & 0xff) as u32)
 }
 
 pub(super) fn kill(call: &mut Call<'_>, process: u32, signal: u32) -> Result<()> {

@@ -7,7 +7,7 @@
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
-use coracle_network::{Bound, Listener, Stream};
+use coracle_network::{BoundSocket, Listener, Stream};
 use wasmtime_wasi::p2::{InputStream as _, OutputStream as _, StreamError};
 
 use super::abi::{Errno, fdflags};
@@ -35,7 +35,7 @@ pub(super) struct ListeningSocket {
 
 enum State {
     /// Nobody has waited for a connection yet.
-    Bound(Bound),
+    Bound(BoundSocket),
     Listening {
         listener: Listener,
         next: Option<Stream>,
@@ -43,8 +43,8 @@ enum State {
     Failed,
 }
 
-impl From<Bound> for ListeningSocket {
-    fn from(bound: Bound) -> Self {
+impl From<BoundSocket> for ListeningSocket {
+    fn from(bound: BoundSocket) -> Self {
         Self { state: State::Bound(bound), is_blocking: false }
     }
 }
@@ -121,14 +121,14 @@ impl Connection {
         (&mut self.reader, &mut self.writer)
     }
 
-    pub(super) async fn read(&mut self, into: &mut [u8]) -> Result<usize> {
+    pub(super) async fn read(&mut self, out: &mut [u8]) -> Result<usize> {
         if self.is_blocking {
-            return read_stream(&mut self.reader, into).await;
+            return read_stream(&mut self.reader, out).await;
         }
-        match self.reader.read(into.len()) {
+        match self.reader.read(out.len()) {
             Ok(bytes) if bytes.is_empty() => Err(Errno::Again.into()),
             Ok(bytes) => {
-                into[..bytes.len()].copy_from_slice(&bytes);
+                out[..bytes.len()].copy_from_slice(&bytes);
                 Ok(bytes.len())
             }
             Err(StreamError::Closed) => Ok(0),
@@ -142,8 +142,8 @@ impl Connection {
         }
         match self.writer.check_write()? {
             0 if !bytes.is_empty() => Err(Errno::Again.into()),
-            room => {
-                bytes.truncate(room);
+            capacity => {
+                bytes.truncate(capacity);
                 let count = bytes.len();
                 self.writer.write(bytes.into())?;
                 Ok(count)
@@ -169,8 +169,8 @@ pub(super) async fn sock_accept(call: &mut Call<'_>, fd: u32, flags: u32, accept
     }
     let stream = socket.accept().await?;
     let connection = Connection::new(stream, flags == 0);
-    let number = call.descriptors().add(Descriptor::Connection(connection))?;
-    call.memory.write_u32(accepted, number)
+    let new_fd = call.descriptors().add(Descriptor::Connection(connection))?;
+    call.memory.write_u32(accepted, new_fd)
 }
 
 pub(super) async fn sock_recv(
@@ -180,7 +180,7 @@ pub(super) async fn sock_recv(
     count: u32,
     flags: u32,
     read: u32,
-    told: u32,
+    out_flags: u32,
 ) -> Result<()> {
     if flags & !(RECV_PEEK | RECV_WAITALL) != 0 {
         return Err(Errno::Inval.into());
@@ -192,10 +192,10 @@ pub(super) async fn sock_recv(
     if flags & RECV_PEEK != 0 {
         return Err(Errno::Notsup.into());
     }
-    let into = call.memory.get_mut(buffer.at, buffer.length)?;
+    let out = call.memory.get_mut(buffer.ptr, buffer.length)?;
     let mut filled = 0;
-    while filled < into.len() {
-        let count = connection.read(&mut into[filled..]).await?;
+    while filled < out.len() {
+        let count = connection.read(&mut out[filled..]).await?;
         filled += count;
         if count == 0 || flags & RECV_WAITALL == 0 {
             break;
@@ -203,7 +203,7 @@ pub(super) async fn sock_recv(
     }
     call.memory.write_u32(read, filled as u32)?;
     // Nothing of a stream is ever left out.
-    call.memory.write(told, &[0; 2])
+    call.memory.write(out_flags, &[0; 2])
 }
 
 pub(super) async fn sock_send(

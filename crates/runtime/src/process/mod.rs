@@ -15,13 +15,13 @@ use parking_lot::Mutex;
 use crate::account::Account;
 use crate::cpu::CpuTime;
 
-pub(crate) use share::Share;
+pub(crate) use share::MemoryLimiter;
 pub(crate) use signals::Signals;
 
 /// Programs beside a container's own at a time; the next is refused.
 pub(crate) const PROCESSES_MAX: usize = 64;
 /// The id of a container's own program.
-pub(crate) const MAIN: u32 = 1;
+pub(crate) const MAIN_PID: u32 = 1;
 
 /// A program that runs.
 #[derive(Debug)]
@@ -72,22 +72,22 @@ impl Process {
 
 /// The processes of one container, its own program first. Clones are the same ones.
 #[derive(Debug, Clone)]
-pub(crate) struct Processes(Arc<Mutex<Table>>);
+pub(crate) struct ProcessTable(Arc<Mutex<Inner>>);
 
 #[derive(Debug)]
-struct Table {
-    next: u32,
+struct Inner {
+    next_id: u32,
     by_id: BTreeMap<u32, Arc<Process>>,
 }
 
-impl Processes {
+impl ProcessTable {
     /// With the container's own program.
     pub(crate) fn new(main: Arc<Process>) -> Self {
-        Self(Arc::new(Mutex::new(Table { next: main.id + 1, by_id: BTreeMap::from([(main.id, main)]) })))
+        Self(Arc::new(Mutex::new(Inner { next_id: main.id + 1, by_id: BTreeMap::from([(main.id, main)]) })))
     }
 
     /// Counts one more, until what is given is dropped. None where there are too many.
-    pub(crate) fn enter(
+    pub(crate) fn register(
         &self,
         parent: u32,
         args: Vec<String>,
@@ -101,9 +101,9 @@ impl Processes {
         if let Some(parent) = table.by_id.get(&parent) {
             parent.child_oom_killed.store(false, Ordering::Relaxed);
         }
-        let process = Process::new(table.next, parent, args, signals, account);
+        let process = Process::new(table.next_id, parent, args, signals, account);
         // A container does not start four thousand million programs; if it does, numbers begin again.
-        table.next = table.next.checked_add(1).unwrap_or(MAIN + 1);
+        table.next_id = table.next_id.checked_add(1).unwrap_or(MAIN_PID + 1);
         table.by_id.insert(process.id, Arc::clone(&process));
         Some(ProcessGuard { process, processes: self.clone() })
     }
@@ -122,7 +122,7 @@ impl Processes {
 #[derive(Debug)]
 pub(crate) struct ProcessGuard {
     pub(crate) process: Arc<Process>,
-    processes: Processes,
+    processes: ProcessTable,
 }
 
 impl Drop for ProcessGuard {
@@ -138,9 +138,9 @@ mod tests {
     #[test]
     fn a_container_has_so_many_processes() {
         let account = Arc::new(Account::new(0, Arc::default()));
-        let main = Process::new(MAIN, 0, vec!["sh".to_owned()], Signals::default(), Arc::clone(&account));
-        let processes = Processes::new(main);
-        let enter = || processes.enter(MAIN, Vec::new(), Signals::default(), Arc::clone(&account));
+        let main = Process::new(MAIN_PID, 0, vec!["sh".to_owned()], Signals::default(), Arc::clone(&account));
+        let processes = ProcessTable::new(main);
+        let enter = || processes.register(MAIN_PID, Vec::new(), Signals::default(), Arc::clone(&account));
         let mut entered: Vec<ProcessGuard> = (0..PROCESSES_MAX).filter_map(|_| enter()).collect();
         assert_eq!((entered.len(), processes.list().len()), (PROCESSES_MAX, PROCESSES_MAX + 1));
         assert!(enter().is_none());

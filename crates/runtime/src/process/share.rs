@@ -8,23 +8,23 @@ use super::Process;
 use crate::engine::TABLE_ELEMENTS_MAX;
 
 /// Instances, memories and tables of one component, shims included. More is refused.
-const PARTS_MAX: usize = 64;
+const RESOURCES_MAX: usize = 64;
 /// Bytes that an element of a table takes.
 const TABLE_ELEMENT_BYTES: u64 = 8;
 
 /// One instance's share of its container's account; gives it back when dropped.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub(crate) struct MemoryLimiter {
     process: Arc<Process>,
-    held: u64,
+    charged: u64,
     last_growth: u64,
     denied: bool,
 }
 
-impl Share {
+impl MemoryLimiter {
     pub(crate) fn new(process: Arc<Process>) -> Self {
-        process.account.count_instance();
-        Self { process, held: 0, last_growth: 0, denied: false }
+        process.account.add_instance();
+        Self { process, charged: 0, last_growth: 0, denied: false }
     }
 
     /// Whether the instance was refused memory.
@@ -34,14 +34,14 @@ impl Share {
 
     /// Whether the container's other instances hold memory.
     pub(crate) fn others_hold_memory(&self) -> bool {
-        self.process.account.memory_bytes() > self.held
+        self.process.account.memory_bytes() > self.charged
     }
 
     fn grow(&mut self, bytes: u64) -> bool {
         let granted = self.process.account.charge(bytes);
         if granted {
             self.process.add_memory(bytes);
-            self.held += bytes;
+            self.charged += bytes;
             self.last_growth = bytes;
         } else {
             self.denied = true;
@@ -49,23 +49,23 @@ impl Share {
         granted
     }
 
-    fn undo(&mut self) {
+    fn refund_last_growth(&mut self) {
         self.process.account.release(self.last_growth);
         self.process.release_memory(self.last_growth);
-        self.held -= self.last_growth;
+        self.charged -= self.last_growth;
         self.last_growth = 0;
     }
 }
 
-impl Drop for Share {
+impl Drop for MemoryLimiter {
     fn drop(&mut self) {
-        self.process.account.release(self.held);
-        self.process.release_memory(self.held);
-        self.process.account.forget_instance();
+        self.process.account.release(self.charged);
+        self.process.release_memory(self.charged);
+        self.process.account.remove_instance();
     }
 }
 
-impl ResourceLimiter for Share {
+impl ResourceLimiter for MemoryLimiter {
     fn memory_growing(
         &mut self,
         current: usize,
@@ -80,7 +80,7 @@ impl ResourceLimiter for Share {
 
     fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
         tracing::debug!(%error, "a memory could not grow");
-        self.undo();
+        self.refund_last_growth();
         Ok(())
     }
 
@@ -97,20 +97,20 @@ impl ResourceLimiter for Share {
     }
 
     fn table_grow_failed(&mut self, _: wasmtime::Error) -> wasmtime::Result<()> {
-        self.undo();
+        self.refund_last_growth();
         Ok(())
     }
 
     fn instances(&self) -> usize {
-        PARTS_MAX
+        RESOURCES_MAX
     }
 
     fn tables(&self) -> usize {
-        PARTS_MAX
+        RESOURCES_MAX
     }
 
     fn memories(&self) -> usize {
-        PARTS_MAX
+        RESOURCES_MAX
     }
 }
 
@@ -118,10 +118,10 @@ impl ResourceLimiter for Share {
 mod tests {
     use super::*;
     use crate::account::Account;
-    use crate::process::{MAIN, Signals};
+    use crate::process::{MAIN_PID, Signals};
 
-    fn share(account: &Arc<Account>) -> Share {
-        Share::new(Process::new(MAIN, 0, Vec::new(), Signals::default(), Arc::clone(account)))
+    fn share(account: &Arc<Account>) -> MemoryLimiter {
+        MemoryLimiter::new(Process::new(MAIN_PID, 0, Vec::new(), Signals::default(), Arc::clone(account)))
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub(crate) struct Signals {
     /// does.
     pub(crate) terminate: CancellationToken,
     /// Whether a guest listens to that.
-    is_heeded: Arc<AtomicBool>,
+    has_handler: Arc<AtomicBool>,
     /// To end now, by the user at its terminal.
     pub(crate) interrupt: CancellationToken,
     /// To end now.
@@ -28,26 +28,26 @@ pub(crate) struct Signals {
 impl Signals {
     /// For a guest that listens: it ends by itself from now on.
     pub(crate) fn handle_termination(&self) -> CancellationToken {
-        self.is_heeded.store(true, Ordering::Release);
+        self.has_handler.store(true, Ordering::Release);
         self.terminate.clone()
     }
 
     /// Those of a program that this one starts: it is killed with it.
-    pub(crate) fn of_child(&self) -> Self {
+    pub(crate) fn for_child(&self) -> Self {
         Self { kill: self.kill.child_token(), ..Self::default() }
     }
 
     /// Counts a program as the one that this one waits for, until what is given is dropped.
-    pub(crate) fn wait_for(&self, child: &Self) -> Foreground {
+    pub(crate) fn push_foreground(&self, child: &Self) -> ForegroundGuard {
         self.foreground.lock().push(child.clone());
-        Foreground { of: self.clone(), child: child.clone() }
+        ForegroundGuard { parent: self.clone(), child: child.clone() }
     }
 
     /// The user at the terminal wants an end: of the programs that this one waits for, else of itself.
     pub(crate) fn interrupt_foreground(&self) {
-        let waited_for = self.foreground.lock().clone();
-        waited_for.iter().for_each(Self::interrupt_foreground);
-        if waited_for.is_empty() {
+        let children = self.foreground.lock().clone();
+        children.iter().for_each(Self::interrupt_foreground);
+        if children.is_empty() {
             self.interrupt.cancel();
             // A server of requests hears only this one.
             self.terminate.cancel();
@@ -56,7 +56,7 @@ impl Signals {
 
     async fn terminated(&self) {
         self.terminate.cancelled().await;
-        if self.is_heeded.load(Ordering::Acquire) {
+        if self.has_handler.load(Ordering::Acquire) {
             std::future::pending::<()>().await;
         }
     }
@@ -74,17 +74,18 @@ impl Signals {
 }
 
 /// A program that another waits for.
-pub(crate) struct Foreground {
-    of: Signals,
+pub(crate) struct ForegroundGuard {
+    parent: Signals,
     child: Signals,
 }
 
-impl Drop for Foreground {
+impl Drop for ForegroundGuard {
     fn drop(&mut self) {
-        let mut foreground = self.of.foreground.lock();
-        if let Some(at) = foreground.iter().position(|one| Arc::ptr_eq(&one.is_heeded, &self.child.is_heeded))
+        let mut foreground = self.parent.foreground.lock();
+        if let Some(index) =
+            foreground.iter().position(|one| Arc::ptr_eq(&one.has_handler, &self.child.has_handler))
         {
-            foreground.remove(at);
+            foreground.remove(index);
         }
     }
 }

@@ -8,40 +8,40 @@ use crate::node::{Container, Sandbox};
 
 pub(super) fn sandbox(filter: Option<&cri::PodSandboxFilter>, sandbox: &Sandbox) -> bool {
     filter.is_none_or(|filter| {
-        id(&filter.id, &sandbox.id)
-            && filter.state.as_ref().is_none_or(|wanted| wanted.state() == sandbox.state())
-            && labels(&filter.label_selector, &sandbox.config.labels)
+        matches_id(&filter.id, &sandbox.id)
+            && filter.state.as_ref().is_none_or(|requested| requested.state() == sandbox.state())
+            && matches_labels(&filter.label_selector, &sandbox.config.labels)
     })
 }
 
 pub(super) fn container(filter: Option<&cri::ContainerFilter>, container: &Container) -> bool {
     filter.is_none_or(|filter| {
-        id(&filter.id, &container.id)
-            && id(&filter.pod_sandbox_id, &container.sandbox_id)
-            && filter.state.as_ref().is_none_or(|wanted| wanted.state() == container.state())
-            && labels(&filter.label_selector, &container.config.labels)
+        matches_id(&filter.id, &container.id)
+            && matches_id(&filter.pod_sandbox_id, &container.sandbox_id)
+            && filter.state.as_ref().is_none_or(|requested| requested.state() == container.state())
+            && matches_labels(&filter.label_selector, &container.config.labels)
     })
 }
 
 pub(super) fn container_stats(filter: Option<&cri::ContainerStatsFilter>, container: &Container) -> bool {
     filter.is_none_or(|filter| {
-        id(&filter.id, &container.id)
-            && id(&filter.pod_sandbox_id, &container.sandbox_id)
-            && labels(&filter.label_selector, &container.config.labels)
+        matches_id(&filter.id, &container.id)
+            && matches_id(&filter.pod_sandbox_id, &container.sandbox_id)
+            && matches_labels(&filter.label_selector, &container.config.labels)
     })
 }
 
 pub(super) fn sandbox_stats(filter: Option<&cri::PodSandboxStatsFilter>, sandbox: &Sandbox) -> bool {
     filter.is_none_or(|filter| {
-        id(&filter.id, &sandbox.id) && labels(&filter.label_selector, &sandbox.config.labels)
+        matches_id(&filter.id, &sandbox.id) && matches_labels(&filter.label_selector, &sandbox.config.labels)
     })
 }
 
 /// By the beginning of the id, as command line tools give it.
-fn id(wanted: &str, id: &str) -> bool {
-    id.starts_with(wanted)
+fn matches_id(requested: &str, id: &str) -> bool {
+    id.starts_with(requested)
 }
 
-fn labels(wanted: &HashMap<String, String>, labels: &HashMap<String, String>) -> bool {
-    wanted.iter().all(|(key, value)| labels.get(key) == Some(value))
+fn matches_labels(requested: &HashMap<String, String>, labels: &HashMap<String, String>) -> bool {
+    requested.iter().all(|(key, value)| labels.get(key) == Some(value))
 }

@@ -10,25 +10,25 @@ use coracle_cri::runtime::v1::image_service_server::ImageService;
 use coracle_images::{Credentials, ImageInfo, PullError, Purpose, Reference, RegistryError, RemoveError};
 use tonic::{Request, Response, Status};
 
-use super::{Cri, Replies, in_messages, with_causes};
+use super::{Cri, ResponseStream, stream_chunks, with_causes};
 use crate::node::now_ns;
-use crate::program::Source;
+use crate::program::ProgramSource;
 
 impl Cri {
     fn images(&self, filter: Option<cri::ImageFilter>) -> Vec<cri::Image> {
         let store = &self.node.images;
-        let wanted = filter.and_then(|filter| filter.image).unwrap_or_default().image;
-        let found = match wanted.as_str() {
+        let requested = filter.and_then(|filter| filter.image).unwrap_or_default().image;
+        let found = match requested.as_str() {
             "" => store.list(),
             name => store.resolve(name).into_iter().collect(),
         };
-        found.into_iter().map(|image| self.message(image)).collect()
+        found.into_iter().map(|image| self.to_cri_image(image)).collect()
     }
 }
 
 #[tonic::async_trait]
 impl ImageService for Cri {
-    type StreamImagesStream = Replies<cri::StreamImagesResponse>;
+    type StreamImagesStream = ResponseStream<cri::StreamImagesResponse>;
 
     async fn list_images(
         &self,
@@ -43,7 +43,7 @@ impl ImageService for Cri {
         request: Request<cri::StreamImagesRequest>,
     ) -> Result<Response<Self::StreamImagesStream>, Status> {
         let images = self.images(request.into_inner().filter);
-        Ok(Response::new(in_messages(images, |images| cri::StreamImagesResponse { images })))
+        Ok(Response::new(stream_chunks(images, |images| cri::StreamImagesResponse { images })))
     }
 
     async fn image_status(
@@ -51,10 +51,10 @@ impl ImageService for Cri {
         request: Request<cri::ImageStatusRequest>,
     ) -> Result<Response<cri::ImageStatusResponse>, Status> {
         let request = request.into_inner();
-        let found = self.node.images.resolve(&named(request.image)?);
-        let info = found.as_ref().filter(|_| request.verbose).map(|image| self.about(image));
+        let found = self.node.images.resolve(&image_name(request.image)?);
+        let info = found.as_ref().filter(|_| request.verbose).map(|image| self.verbose_info(image));
         Ok(Response::new(cri::ImageStatusResponse {
-            image: found.map(|image| self.message(image)),
+            image: found.map(|image| self.to_cri_image(image)),
             info: info.unwrap_or_default(),
         }))
     }
@@ -66,12 +66,12 @@ impl ImageService for Cri {
         let request = request.into_inner();
         let is_volume =
             request.image.as_ref().is_some_and(|image| image.annotations.contains_key(IMAGE_VOLUME));
-        let name = named(request.image)?;
+        let name = image_name(request.image)?;
         let credentials = credentials(request.auth.unwrap_or_default(), &name)?;
         let purpose = if is_volume { Purpose::Files } else { Purpose::Run };
         let pulled = self.node.puller.pull_for(&name, &credentials, purpose).await;
-        let image = pulled.map_err(|error| refusal(&error))?;
-        self.compile(&image, request.sandbox_config.as_ref());
+        let image = pulled.map_err(|error| pull_status(&error))?;
+        self.precompile(&image, request.sandbox_config.as_ref());
         Ok(Response::new(cri::PullImageResponse { image_ref: image.id.to_string() }))
     }
 
@@ -79,13 +79,13 @@ impl ImageService for Cri {
         &self,
         request: Request<cri::RemoveImageRequest>,
     ) -> Result<Response<cri::RemoveImageResponse>, Status> {
-        let name = named(request.into_inner().image)?;
+        let name = image_name(request.into_inner().image)?;
         if let Some(image) = self.node.images.resolve(&name) {
             let id = image.id.to_string();
             let user = self.node.containers().into_iter().find(|c| c.image_id == id && !c.has_ended());
             if let Some(user) = user {
-                let what = format!("image {name} is in use by container {}", user.id);
-                return Err(Status::failed_precondition(what));
+                let message = format!("image {name} is in use by container {}", user.id);
+                return Err(Status::failed_precondition(message));
             }
         }
         let removed = self.node.images.remove(&name);
@@ -120,11 +120,11 @@ impl ImageService for Cri {
 impl Cri {
     /// Compiles the image's program ahead of its first container, as far as it is known which that is: for the
     /// sandbox that it was pulled for, or in any case.
-    fn compile(&self, image: &ImageInfo, sandbox: Option<&cri::PodSandboxConfig>) {
+    fn precompile(&self, image: &ImageInfo, sandbox: Option<&cri::PodSandboxConfig>) {
         let Ok(image) = self.node.images.image(image) else { return };
         let command = image.run.entrypoint.first().or(image.run.cmd.first()).cloned().unwrap_or_default();
         let program = image.program(&command, coracle_images::PATH_DEFAULT, &image.run.working_dir);
-        let Ok(source) = program.map(|module| Source::new(module.digest, &command)) else { return };
+        let Ok(source) = program.map(|module| ProgramSource::new(module.digest, &command)) else { return };
         // Kubelets ask for the same image for one pod after another.
         if self.node.host.has_program(&source) {
             return;
@@ -138,7 +138,7 @@ impl Cri {
     }
 
     /// An image as kubelets know it. Where its `USER` is a name, only the image's own files say who that is.
-    fn message(&self, image: ImageInfo) -> cri::Image {
+    fn to_cri_image(&self, image: ImageInfo) -> cri::Image {
         let user = self.node.images.image(&image).map(|image| image.run.user).unwrap_or_default();
         let user = user.split(':').next().unwrap_or_default();
         let uid: Option<i64> = user.parse().ok();
@@ -155,9 +155,9 @@ impl Cri {
     }
 
     /// What `crictl inspecti` shows besides.
-    fn about(&self, image: &ImageInfo) -> HashMap<String, String> {
+    fn verbose_info(&self, image: &ImageInfo) -> HashMap<String, String> {
         let Ok(image) = self.node.images.image(image) else { return HashMap::new() };
-        let mut about = HashMap::new();
+        let mut fields = HashMap::new();
         let modules: Vec<_> = image
             .modules
             .iter()
@@ -166,31 +166,31 @@ impl Cri {
         let info = serde_json::json!({
             "platform": image.platform, "config": image.run, "modules": modules,
         });
-        about.insert("info".to_owned(), info.to_string());
-        about
+        fields.insert("info".to_owned(), info.to_string());
+        fields
     }
 }
 
 /// What a kubelet found for the image. `auth` is name and password as Docker's files have them.
-fn credentials(given: cri::AuthConfig, image: &str) -> Result<Credentials, Status> {
-    if !is_for(&given.server_address, image) {
+fn credentials(auth: cri::AuthConfig, image: &str) -> Result<Credentials, Status> {
+    if !matches_registry(&auth.server_address, image) {
         return Ok(Credentials::default());
     }
-    let (mut username, mut password) = (given.username, given.password);
-    if username.is_empty() && password.is_empty() && !given.auth.is_empty() {
-        let decoded = STANDARD.decode(given.auth.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
+    let (mut username, mut password) = (auth.username, auth.password);
+    if username.is_empty() && password.is_empty() && !auth.auth.is_empty() {
+        let decoded = STANDARD.decode(auth.auth.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
         let pair = decoded.as_deref().and_then(|pair| pair.split_once(':'));
         let (name, secret) = pair.ok_or_else(|| {
             Status::invalid_argument("the field auth of the credentials is not base64 of name:password")
         })?;
         (username, password) = (name.to_owned(), secret.trim_end_matches('\0').to_owned());
     }
-    let (identity_token, registry_token) = (given.identity_token, given.registry_token);
+    let (identity_token, registry_token) = (auth.identity_token, auth.registry_token);
     Ok(Credentials { username, password, identity_token, registry_token })
 }
 
 /// Whether credentials for a server are for the registry of an image; for no server, they are for all.
-fn is_for(server: &str, image: &str) -> bool {
+fn matches_registry(server: &str, image: &str) -> bool {
     let host =
         server.split_once("://").map_or(server, |(_, rest)| rest).split('/').next().unwrap_or_default();
     let host = if matches!(host, "index.docker.io" | "registry-1.docker.io") { "docker.io" } else { host };
@@ -198,7 +198,7 @@ fn is_for(server: &str, image: &str) -> bool {
 }
 
 /// The beginnings are those by which kubelets tell errors apart (cri-api's `errors` package).
-fn refusal(error: &PullError) -> Status {
+fn pull_status(error: &PullError) -> Status {
     let text = error.with_causes();
     match error {
         PullError::Name(_) => Status::invalid_argument(format!("InvalidImageName: {text}")),
@@ -208,12 +208,12 @@ fn refusal(error: &PullError) -> Status {
         }
         PullError::Registry(RegistryError::NotFound { .. }) => Status::not_found(text),
         PullError::Registry(RegistryError::Unauthorized { .. }) => Status::permission_denied(text),
-        PullError::Store(_) | PullError::GivenUp(_) => Status::internal(text),
+        PullError::Store(_) | PullError::Aborted(_) => Status::internal(text),
         _ => Status::failed_precondition(text),
     }
 }
 
-fn named(image: Option<cri::ImageSpec>) -> Result<String, Status> {
+fn image_name(image: Option<cri::ImageSpec>) -> Result<String, Status> {
     let name = image.unwrap_or_default().image;
     if name.is_empty() {
         return Err(Status::invalid_argument("InvalidImageName: the request names no image"));

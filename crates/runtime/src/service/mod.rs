@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 use crate::exec::ExecError;
 use crate::node::{Node, NodeError};
-use crate::streaming::{Streaming, StreamingError};
+use crate::streaming::{StreamingError, StreamingServer};
 
 /// Items in one message of a streamed list.
 const ITEMS_PER_MESSAGE: usize = 200;
@@ -29,15 +29,18 @@ pub(crate) struct Cri {
     pub(crate) node: Arc<Node>,
     /// Where the runtime keeps its state, for statistics of the file system.
     pub(crate) state_dir: PathBuf,
-    pub(crate) streaming: Streaming,
+    pub(crate) streaming: StreamingServer,
     /// Ends streams that have no end of their own.
     pub(crate) shutdown: CancellationToken,
 }
 
-type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// A list in messages of a size that no limit of gRPC meets.
-fn in_messages<I: Send + 'static, T: Send + 'static>(items: Vec<I>, message: fn(Vec<I>) -> T) -> Replies<T> {
+fn stream_chunks<I: Send + 'static, T: Send + 'static>(
+    items: Vec<I>,
+    message: fn(Vec<I>) -> T,
+) -> ResponseStream<T> {
     let mut items = items.into_iter();
     let chunks = std::iter::from_fn(move || {
         let chunk: Vec<I> = items.by_ref().take(ITEMS_PER_MESSAGE).collect();

@@ -13,21 +13,21 @@ use crate::node::Container;
 pub(super) async fn info(container: &Container) -> HashMap<String, String> {
     let Some(workload) = container.workload() else { return HashMap::new() };
     let (images, program) = (workload.images().clone(), Arc::clone(workload.program()));
-    let (is_cached, took) = (program.origin.is_cached, program.origin.took);
+    let (is_cached, load_time) = (program.origin.is_cached, program.origin.load_time);
     // Read when first asked for, which most never are.
     let module = tokio::task::spawn_blocking(move || {
         let read = || ModuleInfo::of(&images.module(&program.origin.module).ok()?).ok().map(Box::new);
         json!(program.origin.info.get_or_init(read))
     });
     let account = &container.account;
-    let about = json!({
+    let details = json!({
         "module": module.await.unwrap_or_default(),
         "instances": account.instances(),
         "coldStarts": account.cold_starts(),
         "warmStarts": account.warm_starts(),
         "memoryBytes": account.memory_bytes(),
         "memoryPeakBytes": account.memory_peak_bytes(),
-        "compilation": {"cached": is_cached, "seconds": took.as_secs_f64()},
+        "compilation": {"cached": is_cached, "seconds": load_time.as_secs_f64()},
     });
-    HashMap::from([(coracle_cri::MODULE_INFO.to_owned(), about.to_string())])
+    HashMap::from([(coracle_cri::MODULE_INFO.to_owned(), details.to_string())])
 }

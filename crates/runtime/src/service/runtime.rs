@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_cri::ENDS_SUFFICE;
+use coracle_cri::TERMINATION_EVENTS_ONLY;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::runtime::v1::runtime_service_server::RuntimeService;
 use futures::StreamExt;
@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use tokio_stream::wrappers::BroadcastStream;
 use tonic::{Request, Response, Status};
 
-use super::{Cri, Replies, filter, in_messages, stats};
+use super::{Cri, ResponseStream, filter, stats, stream_chunks};
 use crate::node::{Container, Sandbox, now_ns};
 
 /// What Version and the node's `containerRuntimeVersion` say.
@@ -27,26 +27,26 @@ const GRACE_S_MAX: u64 = 7 * 24 * 3600;
 type Reply<T> = Result<Response<T>, Status>;
 
 impl Cri {
-    fn sandboxes(&self, wanted: Option<&cri::PodSandboxFilter>) -> Vec<cri::PodSandbox> {
+    fn sandboxes(&self, filter: Option<&cri::PodSandboxFilter>) -> Vec<cri::PodSandbox> {
         let all = self.node.sandboxes();
-        all.iter().filter(|s| filter::sandbox(wanted, s)).map(|s| s.summary()).collect()
+        all.iter().filter(|s| filter::sandbox(filter, s)).map(|s| s.summary()).collect()
     }
 
-    fn containers(&self, wanted: Option<&cri::ContainerFilter>) -> Vec<cri::Container> {
+    fn containers(&self, filter: Option<&cri::ContainerFilter>) -> Vec<cri::Container> {
         let all = self.node.containers();
-        all.iter().filter(|c| filter::container(wanted, c)).map(|c| c.summary()).collect()
+        all.iter().filter(|c| filter::container(filter, c)).map(|c| c.summary()).collect()
     }
 
-    fn container_stats(&self, wanted: Option<&cri::ContainerStatsFilter>) -> Vec<cri::ContainerStats> {
+    fn container_stats(&self, filter: Option<&cri::ContainerStatsFilter>) -> Vec<cri::ContainerStats> {
         let all = self.node.containers();
         let running = all.iter().filter(|c| c.is_running());
-        running.filter(|c| filter::container_stats(wanted, c)).map(|c| stats::container(c)).collect()
+        running.filter(|c| filter::container_stats(filter, c)).map(|c| stats::container(c)).collect()
     }
 
-    fn sandbox_stats(&self, wanted: Option<&cri::PodSandboxStatsFilter>) -> Vec<cri::PodSandboxStats> {
+    fn sandbox_stats(&self, filter: Option<&cri::PodSandboxStatsFilter>) -> Vec<cri::PodSandboxStats> {
         let all = self.node.sandboxes();
         let ready = all.iter().filter(|s| s.is_ready());
-        ready.filter(|s| filter::sandbox_stats(wanted, s)).map(|s| stats::sandbox(s)).collect()
+        ready.filter(|s| filter::sandbox_stats(filter, s)).map(|s| stats::sandbox(s)).collect()
     }
 
     fn metrics(&self) -> Vec<cri::PodSandboxMetrics> {
@@ -56,12 +56,12 @@ impl Cri {
 
 #[tonic::async_trait]
 impl RuntimeService for Cri {
-    type StreamPodSandboxesStream = Replies<cri::StreamPodSandboxesResponse>;
-    type StreamContainersStream = Replies<cri::StreamContainersResponse>;
-    type StreamContainerStatsStream = Replies<cri::StreamContainerStatsResponse>;
-    type StreamPodSandboxStatsStream = Replies<cri::StreamPodSandboxStatsResponse>;
-    type StreamPodSandboxMetricsStream = Replies<cri::StreamPodSandboxMetricsResponse>;
-    type GetContainerEventsStream = Replies<cri::ContainerEventResponse>;
+    type StreamPodSandboxesStream = ResponseStream<cri::StreamPodSandboxesResponse>;
+    type StreamContainersStream = ResponseStream<cri::StreamContainersResponse>;
+    type StreamContainerStatsStream = ResponseStream<cri::StreamContainerStatsResponse>;
+    type StreamPodSandboxStatsStream = ResponseStream<cri::StreamPodSandboxStatsResponse>;
+    type StreamPodSandboxMetricsStream = ResponseStream<cri::StreamPodSandboxMetricsResponse>;
+    type GetContainerEventsStream = ResponseStream<cri::ContainerEventResponse>;
 
     async fn version(&self, request: Request<cri::VersionRequest>) -> Reply<cri::VersionResponse> {
         Ok(Response::new(cri::VersionResponse {
@@ -194,7 +194,7 @@ impl RuntimeService for Cri {
     ) -> Reply<Self::StreamPodSandboxesStream> {
         let items = self.sandboxes(request.into_inner().filter.as_ref());
         let message = |pod_sandboxes| cri::StreamPodSandboxesResponse { pod_sandboxes };
-        Ok(Response::new(in_messages(items, message)))
+        Ok(Response::new(stream_chunks(items, message)))
     }
 
     /// Limits are kept per container; those of the whole pod are for information.
@@ -257,7 +257,7 @@ impl RuntimeService for Cri {
     ) -> Reply<Self::StreamContainersStream> {
         let containers = self.containers(request.into_inner().filter.as_ref());
         let message = |containers| cri::StreamContainersResponse { containers };
-        Ok(Response::new(in_messages(containers, message)))
+        Ok(Response::new(stream_chunks(containers, message)))
     }
 
     async fn container_status(
@@ -298,7 +298,7 @@ impl RuntimeService for Cri {
     }
 
     async fn exec_sync(&self, request: Request<cri::ExecSyncRequest>) -> Reply<cri::ExecSyncResponse> {
-        Ok(Response::new(self.output(request.into_inner()).await?))
+        Ok(Response::new(self.run_exec_sync(request.into_inner()).await?))
     }
 
     async fn exec(&self, request: Request<cri::ExecRequest>) -> Reply<cri::ExecResponse> {
@@ -342,7 +342,7 @@ impl RuntimeService for Cri {
     ) -> Reply<Self::StreamContainerStatsStream> {
         let stats = Self::container_stats(self, request.into_inner().filter.as_ref());
         let message = |container_stats| cri::StreamContainerStatsResponse { container_stats };
-        Ok(Response::new(in_messages(stats, message)))
+        Ok(Response::new(stream_chunks(stats, message)))
     }
 
     async fn pod_sandbox_stats(
@@ -368,18 +368,18 @@ impl RuntimeService for Cri {
     ) -> Reply<Self::StreamPodSandboxStatsStream> {
         let stats = self.sandbox_stats(request.into_inner().filter.as_ref());
         let message = |pod_sandbox_stats| cri::StreamPodSandboxStatsResponse { pod_sandbox_stats };
-        Ok(Response::new(in_messages(stats, message)))
+        Ok(Response::new(stream_chunks(stats, message)))
     }
 
     async fn get_container_events(
         &self,
         request: Request<cri::GetEventsRequest>,
     ) -> Reply<Self::GetContainerEventsStream> {
-        let ends_suffice = request.metadata().contains_key(ENDS_SUFFICE);
-        let everything = (!ends_suffice).then(|| self.node.events.everything());
+        let terminations_only = request.metadata().contains_key(TERMINATION_EVENTS_ONLY);
+        let all_events = (!terminations_only).then(|| self.node.events.request_all());
         let events = BroadcastStream::new(self.node.events.subscribe()).map(move |event| {
             // Held until the stream ends.
-            let _everything = &everything;
+            let _all_events = &all_events;
             // The last who reads it needs no copy.
             let event = event.map(Arc::unwrap_or_clone);
             event.map_err(|_| Status::data_loss("too far behind: list containers and begin again"))
@@ -409,6 +409,6 @@ impl RuntimeService for Cri {
         _: Request<cri::StreamPodSandboxMetricsRequest>,
     ) -> Reply<Self::StreamPodSandboxMetricsStream> {
         let message = |pod_sandbox_metrics| cri::StreamPodSandboxMetricsResponse { pod_sandbox_metrics };
-        Ok(Response::new(in_messages(self.metrics(), message)))
+        Ok(Response::new(stream_chunks(self.metrics(), message)))
     }
 }

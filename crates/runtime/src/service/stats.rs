@@ -13,11 +13,11 @@ use crate::node::{Container, Sandbox, now_ns};
 /// Names of the metrics that ListPodSandboxMetrics reports.
 const CPU: &str = "container_cpu_usage_seconds_total";
 const CPU_PERIODS: &str = "container_cpu_cfs_periods_total";
-const CPU_THROTTLED: &str = "container_cpu_cfs_throttled_periods_total";
-const CPU_WAITED: &str = "container_cpu_cfs_throttled_seconds_total";
+const CPU_THROTTLED_PERIODS: &str = "container_cpu_cfs_throttled_periods_total";
+const CPU_THROTTLED_SECONDS: &str = "container_cpu_cfs_throttled_seconds_total";
 const MEMORY: &str = "container_memory_usage_bytes";
 const MEMORY_PEAK: &str = "container_memory_max_usage_bytes";
-const WRITTEN: &str = "container_fs_usage_bytes";
+const FS_USAGE: &str = "container_fs_usage_bytes";
 const RECEIVED: &str = "container_network_receive_bytes_total";
 const SENT: &str = "container_network_transmit_bytes_total";
 const INSTANCES: &str = "container_processes";
@@ -26,7 +26,7 @@ const REQUESTS: &str = "container_http_request_duration_seconds_bucket";
 /// apart, who take the metrics as they are.
 const LABELS: [&str; 6] = ["container", "id", "image", "name", "namespace", "pod"];
 /// The label of [`REQUESTS`] besides: the longest time of a class, in seconds.
-const LONGEST: &str = "le";
+const BUCKET_LABEL: &str = "le";
 
 pub(super) fn container(container: &Container) -> cri::ContainerStats {
     cri::ContainerStats {
@@ -45,11 +45,11 @@ pub(super) fn container(container: &Container) -> cri::ContainerStats {
 }
 
 pub(super) fn sandbox(sandbox: &Sandbox) -> cri::PodSandboxStats {
-    let members = sandbox.containers();
-    let running = members.iter().filter(|member| member.is_running());
-    let used = members.iter().map(|member| member.account.cpu().used()).sum();
-    let bytes = members.iter().map(|member| member.account.memory_bytes()).sum();
-    let processes = members.iter().map(|member| member.account.instances()).sum();
+    let containers = sandbox.containers();
+    let running = containers.iter().filter(|member| member.is_running());
+    let used = containers.iter().map(|member| member.account.cpu().used()).sum();
+    let bytes = containers.iter().map(|member| member.account.memory_bytes()).sum();
+    let processes = containers.iter().map(|member| member.account.instances()).sum();
     cri::PodSandboxStats {
         attributes: Some(cri::PodSandboxAttributes {
             id: sandbox.id.clone(),
@@ -60,7 +60,7 @@ pub(super) fn sandbox(sandbox: &Sandbox) -> cri::PodSandboxStats {
         linux: Some(cri::LinuxPodSandboxStats {
             cpu: Some(cpu(used)),
             memory: Some(memory(bytes, None)),
-            network: Some(network(&members)),
+            network: Some(network(&containers)),
             process: Some(cri::ProcessUsage {
                 timestamp: now_ns(),
                 process_count: Some(cri::UInt64Value { value: processes }),
@@ -73,9 +73,9 @@ pub(super) fn sandbox(sandbox: &Sandbox) -> cri::PodSandboxStats {
 }
 
 /// What the containers of a pod have sent and received, to each other too.
-fn network(members: &[Arc<Container>]) -> cri::NetworkUsage {
-    let value = |of: fn(&Traffic) -> u64| {
-        let sum = members.iter().map(|member| of(member.account.traffic())).sum();
+fn network(containers: &[Arc<Container>]) -> cri::NetworkUsage {
+    let value = |counter: fn(&Traffic) -> u64| {
+        let sum = containers.iter().map(|member| counter(member.account.traffic())).sum();
         Some(cri::UInt64Value { value: sum })
     };
     let interface = cri::NetworkInterfaceUsage {
@@ -89,7 +89,7 @@ fn network(members: &[Arc<Container>]) -> cri::NetworkUsage {
 
 /// What it has written outside of its volumes, which ends with it.
 fn writable_layer(container: &Container) -> cri::FilesystemUsage {
-    let bytes = container.workload().map_or(0, |workload| workload.files().bytes());
+    let bytes = container.workload().map_or(0, |workload| workload.files().used_bytes());
     cri::FilesystemUsage {
         timestamp: now_ns(),
         fs_id: None,
@@ -130,15 +130,15 @@ pub(super) fn descriptors() -> Vec<cri::MetricDescriptor> {
         label_keys: LABELS.map(str::to_owned).to_vec(),
     };
     let mut requests = row(REQUESTS, "HTTP requests by the time until their answer began.");
-    requests.label_keys.push(LONGEST.to_owned());
+    requests.label_keys.push(BUCKET_LABEL.to_owned());
     vec![
         row(CPU, "CPU time of the container's guests, in whole seconds."),
         row(CPU_PERIODS, "Periods of its CPU quota in which the container ran."),
-        row(CPU_THROTTLED, "Those of them in which it had to wait for the next."),
-        row(CPU_WAITED, "Time that its guests waited so, in whole seconds."),
+        row(CPU_THROTTLED_PERIODS, "Those of them in which it had to wait for the next."),
+        row(CPU_THROTTLED_SECONDS, "Time that its guests waited so, in whole seconds."),
         row(MEMORY, "Bytes that the container's guests hold now."),
         row(MEMORY_PEAK, "Most bytes that the container's guests held at a time."),
-        row(WRITTEN, "Bytes that the container has written outside of its volumes."),
+        row(FS_USAGE, "Bytes that the container has written outside of its volumes."),
         row(RECEIVED, "Bytes that the container's guests received over the network."),
         row(SENT, "Bytes that the container's guests sent over the network."),
         row(INSTANCES, "Instances of the container's programs now."),
@@ -176,26 +176,26 @@ fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::Container
     };
     let account = &container.account;
     let throttling = account.cpu().throttling();
-    let written = container.workload().map_or(0, |workload| workload.files().bytes());
+    let written = container.workload().map_or(0, |workload| workload.files().used_bytes());
     let mut metrics = vec![
         row(CPU, cri::MetricType::Counter, account.cpu().used().as_secs()),
         row(CPU_PERIODS, cri::MetricType::Counter, throttling.periods),
-        row(CPU_THROTTLED, cri::MetricType::Counter, throttling.throttled_periods),
-        row(CPU_WAITED, cri::MetricType::Counter, throttling.waited.as_secs()),
+        row(CPU_THROTTLED_PERIODS, cri::MetricType::Counter, throttling.throttled_periods),
+        row(CPU_THROTTLED_SECONDS, cri::MetricType::Counter, throttling.throttled_time.as_secs()),
         row(MEMORY, cri::MetricType::Gauge, account.memory_bytes()),
         row(MEMORY_PEAK, cri::MetricType::Gauge, account.memory_peak_bytes()),
-        row(WRITTEN, cri::MetricType::Gauge, written),
+        row(FS_USAGE, cri::MetricType::Gauge, written),
         row(RECEIVED, cri::MetricType::Counter, account.traffic().received()),
         row(SENT, cri::MetricType::Counter, account.traffic().sent()),
         row(INSTANCES, cri::MetricType::Gauge, account.instances()),
     ];
     let requests = account.requests();
     // Only what serves HTTP has any.
-    if requests.classes().any(|(_, count)| count > 0) {
+    if requests.buckets().any(|(_, count)| count > 0) {
         metrics.push(row(REQUESTS_FAILED, cri::MetricType::Counter, requests.failed()));
-        metrics.extend(requests.classes().map(|(class, count)| {
+        metrics.extend(requests.buckets().map(|(bucket, count)| {
             let mut metric = row(REQUESTS, cri::MetricType::Counter, count);
-            metric.label_values.push(class.to_owned());
+            metric.label_values.push(bucket.to_owned());
             metric
         }));
     }

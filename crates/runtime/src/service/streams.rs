@@ -11,7 +11,7 @@ use crate::streaming::{RequestedStreams, Session};
 use crate::workload::Workload;
 
 impl Cri {
-    fn running(&self, id: &str) -> Result<(Arc<Container>, Arc<Workload>), NodeError> {
+    fn running_container(&self, id: &str) -> Result<(Arc<Container>, Arc<Workload>), NodeError> {
         let container = self.node.container(id)?;
         let workload = container.workload().filter(|_| container.is_running());
         let workload = workload.ok_or_else(|| {
@@ -25,43 +25,43 @@ impl Cri {
     }
 
     /// Runs a command to its end.
-    pub(super) async fn output(
+    pub(super) async fn run_exec_sync(
         &self,
         request: cri::ExecSyncRequest,
     ) -> Result<cri::ExecSyncResponse, NodeError> {
-        let (_, workload) = self.running(&request.container_id)?;
-        let command = workload.find(request.cmd).await?;
+        let (_, workload) = self.running_container(&request.container_id)?;
+        let command = workload.resolve_command(request.cmd).await?;
         // Zero and less is no limit.
-        let limit = u64::try_from(request.timeout).ok().filter(|limit_s| *limit_s > 0);
-        let output = workload.output(command, limit.map(Duration::from_secs)).await?;
+        let timeout = u64::try_from(request.timeout).ok().filter(|seconds| *seconds > 0);
+        let output = workload.exec_sync(command, timeout.map(Duration::from_secs)).await?;
         Ok(cri::ExecSyncResponse { stdout: output.stdout, stderr: output.stderr, exit_code: output.code })
     }
 
     pub(super) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String, NodeError> {
-        let (_, workload) = self.running(&request.container_id)?;
+        let (_, workload) = self.running_container(&request.container_id)?;
         // Looked for now, while an HTTP status can still say that it is not there.
-        let command = workload.find(request.cmd).await?;
-        let wanted = RequestedStreams {
+        let command = workload.resolve_command(request.cmd).await?;
+        let requested = RequestedStreams {
             stdin: request.stdin,
             stdout: request.stdout,
             stderr: request.stderr && !request.tty,
             tty: request.tty,
         };
-        let session = Session::Exec { workload: Arc::downgrade(&workload), command, wanted };
+        let session = Session::Exec { workload: Arc::downgrade(&workload), command, requested };
         Ok(self.streaming.url(session).await?)
     }
 
     pub(super) async fn attach_url(&self, request: cri::AttachRequest) -> Result<String, NodeError> {
-        let (container, workload) = self.running(&request.container_id)?;
+        let (container, workload) = self.running_container(&request.container_id)?;
         let tty = container.config.tty;
-        let wanted = RequestedStreams {
+        let requested = RequestedStreams {
             stdin: request.stdin,
             stdout: request.stdout,
             stderr: request.stderr && !request.tty,
             tty,
         };
         let stdin_once = container.config.stdin_once;
-        let session = Session::Attach { workload: Arc::downgrade(&workload), stdin_once, wanted };
+        let session = Session::Attach { workload: Arc::downgrade(&workload), stdin_once, requested };
         Ok(self.streaming.url(session).await?)
     }
 

@@ -15,7 +15,7 @@ use wasmtime_wasi::p2::bindings::sockets::ip_name_lookup::{
 use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, IpAddress, Network};
 use wasmtime_wasi::p2::{DynPollable, Pollable, SocketError, SocketResult};
 
-use super::{Sockets, code, give, retag};
+use super::{Sockets, error_code, retag, retag_owned};
 
 /// Longest name of a domain, in bytes (RFC 1035).
 const NAME_BYTES_MAX: usize = 253;
@@ -33,7 +33,7 @@ impl Lookup {
             *self = match lookup.as_mut().poll(cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Ok(addresses)) => Self::Found(addresses.into_iter()),
-                Poll::Ready(Err(error)) => Self::Failed(code(&error)),
+                Poll::Ready(Err(error)) => Self::Failed(error_code(&error)),
             };
         }
         Poll::Ready(())
@@ -54,17 +54,17 @@ impl Host for Sockets<'_> {
         name: String,
     ) -> SocketResult<Resource<ResolveAddressStream>> {
         self.table.get(&network)?;
-        if !is_name(&name) {
+        if !is_valid_host(&name) {
             return Err(ErrorCode::InvalidArgument.into());
         }
         let net = self.net.clone();
         let lookup = Lookup::Pending(Box::pin(async move { net.lookup(&name).await }));
-        Ok(give(&self.table.push(lookup)?))
+        Ok(retag_owned(&self.table.push(lookup)?))
     }
 }
 
 /// Whether a text can be a domain's name, also one in another script, or an address.
-fn is_name(text: &str) -> bool {
+fn is_valid_host(text: &str) -> bool {
     let is_part = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
     text.parse::<IpAddr>().is_ok() || (1..=NAME_BYTES_MAX).contains(&text.len()) && text.chars().all(is_part)
 }
@@ -88,7 +88,7 @@ impl HostResolveAddressStream for Sockets<'_> {
     }
 
     fn drop(&mut self, this: Resource<ResolveAddressStream>) -> wasmtime::Result<()> {
-        self.table.delete(give::<_, Lookup>(&this))?;
+        self.table.delete(retag_owned::<_, Lookup>(&this))?;
         Ok(())
     }
 }

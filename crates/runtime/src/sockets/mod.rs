@@ -18,7 +18,7 @@ use wasmtime_wasi::p2::bindings::sockets::{
 };
 use wasmtime_wasi::p2::{IoError, SocketError};
 
-use crate::handles::{give, retag};
+use crate::handles::{retag, retag_owned};
 
 pub(crate) use stream::{Reader, Writer, split};
 
@@ -66,7 +66,7 @@ impl HostNetwork for Sockets<'_> {
     }
 }
 
-fn code(error: &Error) -> ErrorCode {
+fn error_code(error: &Error) -> ErrorCode {
     match error {
         Error::ConnectionRefused(_) => ErrorCode::ConnectionRefused,
         Error::TimedOut(_) => ErrorCode::Timeout,
@@ -87,7 +87,7 @@ fn family_of(address: IpAddr) -> IpAddressFamily {
     }
 }
 
-fn positive<T: Default + PartialEq>(value: T) -> Result<T, ErrorCode> {
+fn check_nonzero<T: Default + PartialEq>(value: T) -> Result<T, ErrorCode> {
     if value == T::default() {
         return Err(ErrorCode::InvalidArgument);
     }

@@ -19,18 +19,18 @@ use wasmtime_wasi::p2::{InputStream, OutputStream, Pollable, StreamError, Stream
 /// can make the host hold no more than this per direction.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How long bytes that a guest wrote before it closed may take to leave.
-const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Splits a connection.
 pub(crate) fn split(stream: Stream) -> (Reader, Writer) {
     let (reading, writing) = tokio::io::split(stream);
-    let reader = Reader(Arc::new(Mutex::new(Input::Open { half: reading, ready: Bytes::new() })));
+    let reader = Reader(Arc::new(Mutex::new(Input::Open { half: reading, buffered: Bytes::new() })));
     let writer =
-        Writer(Arc::new(Mutex::new(Output::Open(Sending { half: Some(writing), rest: Bytes::new() }))));
+        Writer(Arc::new(Mutex::new(Output::Open(SendHalf { half: Some(writing), pending: Bytes::new() }))));
     (reader, writer)
 }
 
-fn failed(error: io::Error) -> StreamError {
+fn stream_error(error: io::Error) -> StreamError {
     match error.kind() {
         io::ErrorKind::BrokenPipe => StreamError::Closed,
         _ => StreamError::LastOperationFailed(error.into()),
@@ -43,7 +43,7 @@ pub(crate) struct Reader(Arc<Mutex<Input>>);
 enum Input {
     Open {
         half: ReadHalf<Stream>,
-        ready: Bytes,
+        buffered: Bytes,
     },
     /// To be told to the guest at its next read.
     Failed(io::Error),
@@ -59,10 +59,10 @@ impl Reader {
 impl Input {
     /// Ready once a read would tell something: bytes, the end, or an error.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Self::Open { half, ready } = self else {
+        let Self::Open { half, buffered } = self else {
             return Poll::Ready(());
         };
-        if !ready.is_empty() {
+        if !buffered.is_empty() {
             return Poll::Ready(());
         }
         let mut chunk = BytesMut::zeroed(CHUNK_BYTES);
@@ -74,7 +74,7 @@ impl Input {
             Poll::Ready(Ok(())) if count == 0 => *self = Self::Closed,
             Poll::Ready(Ok(())) => {
                 // A copy of the right size: the guest may keep it for long.
-                *ready = Bytes::copy_from_slice(&chunk[..count]);
+                *buffered = Bytes::copy_from_slice(&chunk[..count]);
             }
             Poll::Ready(Err(error)) => *self = Self::Failed(error),
         }
@@ -95,10 +95,10 @@ impl InputStream for Reader {
         let mut input = self.0.lock();
         let _ = input.poll_fill(&mut Context::from_waker(Waker::noop()));
         match &mut *input {
-            Input::Open { ready, .. } => Ok(ready.split_to(size.min(ready.len()))),
+            Input::Open { buffered, .. } => Ok(buffered.split_to(size.min(buffered.len()))),
             Input::Closed => Err(StreamError::Closed),
             Input::Failed(_) => match std::mem::replace(&mut *input, Input::Closed) {
-                Input::Failed(error) => Err(failed(error)),
+                Input::Failed(error) => Err(stream_error(error)),
                 _ => Err(StreamError::Closed),
             },
         }
@@ -109,7 +109,7 @@ impl InputStream for Reader {
 pub(crate) struct Writer(Arc<Mutex<Output>>);
 
 enum Output {
-    Open(Sending),
+    Open(SendHalf),
     /// To be told to the guest at its next write.
     Failed(io::Error),
     Closed,
@@ -117,9 +117,9 @@ enum Output {
 
 /// The sending half. Dropping it half-closes the connection, after what was written has
 /// left.
-struct Sending {
+struct SendHalf {
     half: Option<WriteHalf<Stream>>,
-    rest: Bytes,
+    pending: Bytes,
 }
 
 impl Writer {
@@ -132,13 +132,13 @@ impl Writer {
 impl Output {
     /// Ready once all that was written has left, or never will.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Self::Open(Sending { half: Some(half), rest }) = self else {
+        let Self::Open(SendHalf { half: Some(half), pending }) = self else {
             return Poll::Ready(());
         };
-        while !rest.is_empty() {
-            match Pin::new(&mut *half).poll_write(cx, rest) {
+        while !pending.is_empty() {
+            match Pin::new(&mut *half).poll_write(cx, pending) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(count)) => rest.advance(count),
+                Poll::Ready(Ok(count)) => pending.advance(count),
                 Poll::Ready(Err(error)) => {
                     *self = Self::Failed(error);
                     return Poll::Ready(());
@@ -149,20 +149,20 @@ impl Output {
     }
 }
 
-impl Drop for Sending {
+impl Drop for SendHalf {
     fn drop(&mut self) {
         let Some(mut half) = self.half.take() else {
             return;
         };
-        let mut rest = std::mem::take(&mut self.rest);
-        if rest.is_empty() {
+        let mut pending = std::mem::take(&mut self.pending);
+        if pending.is_empty() {
             let _ = Pin::new(&mut half).poll_shutdown(&mut Context::from_waker(Waker::noop()));
             return;
         }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                let _ = tokio::time::timeout(LAST_WRITE_TIMEOUT, async {
-                    half.write_all_buf(&mut rest).await?;
+                let _ = tokio::time::timeout(LINGER_TIMEOUT, async {
+                    half.write_all_buf(&mut pending).await?;
                     half.shutdown().await
                 })
                 .await;
@@ -183,8 +183,8 @@ impl OutputStream for Writer {
     fn write(&mut self, bytes: Bytes) -> StreamResult<()> {
         let mut output = self.0.lock();
         match &mut *output {
-            Output::Open(sending) if sending.rest.is_empty() && bytes.len() <= CHUNK_BYTES => {
-                sending.rest = bytes;
+            Output::Open(sending) if sending.pending.is_empty() && bytes.len() <= CHUNK_BYTES => {
+                sending.pending = bytes;
                 let _ = output.poll_drain(&mut Context::from_waker(Waker::noop()));
                 Ok(())
             }
@@ -205,7 +205,7 @@ impl OutputStream for Writer {
             Output::Open(_) => Ok(0),
             Output::Closed => Err(StreamError::Closed),
             Output::Failed(_) => match std::mem::replace(&mut *output, Output::Closed) {
-                Output::Failed(error) => Err(failed(error)),
+                Output::Failed(error) => Err(stream_error(error)),
                 _ => Err(StreamError::Closed),
             },
         }

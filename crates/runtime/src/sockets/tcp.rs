@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use coracle_network::{BACKLOG_DEFAULT, Bound, Error, Listener, Stream};
+use coracle_network::{BACKLOG_DEFAULT, BoundSocket, Error, Listener, Stream};
 use wasmtime::component::Resource;
 use wasmtime_wasi::async_trait;
 use wasmtime_wasi::p2::bindings::sockets::network::{ErrorCode, IpAddressFamily, IpSocketAddress, Network};
@@ -19,7 +19,7 @@ use wasmtime_wasi::p2::bindings::sockets::tcp_create_socket;
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, Pollable, SocketResult, TcpSocket};
 
 use super::stream::{Reader, Writer, split};
-use super::{Sockets, code, family_of, give, positive, retag};
+use super::{Sockets, check_nonzero, error_code, family_of, retag, retag_owned};
 
 /// What `receive-buffer-size` and `send-buffer-size` say before they are set.
 const BUFFER_BYTES_DEFAULT: u64 = 64 << 10;
@@ -32,17 +32,17 @@ type Streams = (Resource<DynInputStream>, Resource<DynOutputStream>);
 pub(super) struct Socket {
     family: IpAddressFamily,
     state: State,
-    started: Option<Started>,
+    in_progress: Option<Operation>,
     backlog: usize,
     options: Options,
 }
 
 enum State {
-    Fresh,
-    Bound(Bound),
+    Unbound,
+    Bound(BoundSocket),
     Connecting(Connecting),
     /// Until `finish-connect` tells.
-    Settled(Result<Box<Stream>, ErrorCode>),
+    ConnectReady(Result<Box<Stream>, ErrorCode>),
     Connected(Connection),
     Listening(Incoming),
     Closed,
@@ -63,7 +63,7 @@ struct Incoming {
 
 /// An operation between its `start` and its `finish`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Started {
+enum Operation {
     Bind,
     Connect,
     Listen,
@@ -98,33 +98,33 @@ impl Socket {
     fn new(family: IpAddressFamily) -> Self {
         Self {
             family,
-            state: State::Fresh,
-            started: None,
+            state: State::Unbound,
+            in_progress: None,
             backlog: BACKLOG_DEFAULT,
             options: Options::default(),
         }
     }
 
-    fn start(&mut self, operation: Started) -> Result<(), ErrorCode> {
-        match self.started {
+    fn start(&mut self, operation: Operation) -> Result<(), ErrorCode> {
+        match self.in_progress {
             Some(_) => Err(ErrorCode::ConcurrencyConflict),
             None => {
-                self.started = Some(operation);
+                self.in_progress = Some(operation);
                 Ok(())
             }
         }
     }
 
-    fn finish(&mut self, operation: Started) -> Result<(), ErrorCode> {
-        if self.started != Some(operation) {
+    fn finish(&mut self, operation: Operation) -> Result<(), ErrorCode> {
+        if self.in_progress != Some(operation) {
             return Err(ErrorCode::NotInProgress);
         }
-        self.started = None;
+        self.in_progress = None;
         Ok(())
     }
 
     fn check_idle(&self) -> Result<(), ErrorCode> {
-        match self.started {
+        match self.in_progress {
             Some(_) => Err(ErrorCode::ConcurrencyConflict),
             None => Ok(()),
         }
@@ -143,9 +143,9 @@ impl Socket {
         match &mut self.state {
             State::Connecting(connecting) => match connecting.as_mut().poll(cx) {
                 Poll::Pending => Poll::Pending,
-                Poll::Ready(settled) => {
-                    let settled = settled.map(Box::new).map_err(|error| code(&error));
-                    self.state = State::Settled(settled);
+                Poll::Ready(result) => {
+                    let result = result.map(Box::new).map_err(|error| error_code(&error));
+                    self.state = State::ConnectReady(result);
                     Poll::Ready(())
                 }
             },
@@ -188,7 +188,7 @@ impl Sockets<'_> {
 
 impl tcp_create_socket::Host for Sockets<'_> {
     fn create_tcp_socket(&mut self, family: IpAddressFamily) -> SocketResult<Resource<TcpSocket>> {
-        Ok(give(&self.table.push(Socket::new(family))?))
+        Ok(retag_owned(&self.table.push(Socket::new(family))?))
     }
 }
 
@@ -206,17 +206,17 @@ impl HostTcpSocket for Sockets<'_> {
         let net = self.net;
         let socket = self.table.get_mut(&retag::<_, Socket>(&this))?;
         socket.check_idle()?;
-        if !matches!(socket.state, State::Fresh) {
+        if !matches!(socket.state, State::Unbound) {
             return Err(ErrorCode::InvalidState.into());
         }
         socket.check_family(address)?;
-        let bound = net.bind(address.ip(), address.port()).map_err(|error| code(&error))?;
+        let bound = net.bind(address.ip(), address.port()).map_err(|error| error_code(&error))?;
         socket.state = State::Bound(bound);
-        Ok(socket.start(Started::Bind)?)
+        Ok(socket.start(Operation::Bind)?)
     }
 
     fn finish_bind(&mut self, this: Resource<TcpSocket>) -> SocketResult<()> {
-        Ok(self.socket(&this)?.finish(Started::Bind)?)
+        Ok(self.socket(&this)?.finish(Operation::Bind)?)
     }
 
     fn start_connect(
@@ -235,7 +235,7 @@ impl HostTcpSocket for Sockets<'_> {
             return Err(ErrorCode::InvalidArgument.into());
         }
         let connecting: Connecting = match std::mem::replace(&mut socket.state, State::Closed) {
-            State::Fresh => Box::pin(async move { net.connect(peer).await }),
+            State::Unbound => Box::pin(async move { net.connect(peer).await }),
             State::Bound(bound) => Box::pin(bound.connect(peer)),
             other => {
                 socket.state = other;
@@ -243,22 +243,22 @@ impl HostTcpSocket for Sockets<'_> {
             }
         };
         socket.state = State::Connecting(connecting);
-        Ok(socket.start(Started::Connect)?)
+        Ok(socket.start(Operation::Connect)?)
     }
 
     fn finish_connect(&mut self, this: Resource<TcpSocket>) -> SocketResult<Streams> {
         let socket = self.socket(&this)?;
-        if socket.started != Some(Started::Connect) {
+        if socket.in_progress != Some(Operation::Connect) {
             return Err(ErrorCode::NotInProgress.into());
         }
         socket.poll_now();
         if matches!(socket.state, State::Connecting(_)) {
             return Err(ErrorCode::WouldBlock.into());
         }
-        socket.started = None;
+        socket.in_progress = None;
         match std::mem::replace(&mut socket.state, State::Closed) {
-            State::Settled(Ok(stream)) => self.attach(&retag(&this), *stream),
-            State::Settled(Err(code)) => Err(code.into()),
+            State::ConnectReady(Ok(stream)) => self.attach(&retag(&this), *stream),
+            State::ConnectReady(Err(code)) => Err(code.into()),
             _ => Err(ErrorCode::InvalidState.into()),
         }
     }
@@ -273,13 +273,13 @@ impl HostTcpSocket for Sockets<'_> {
                 return Err(ErrorCode::InvalidState.into());
             }
         };
-        let listener = bound.listen(socket.backlog).map_err(|error| code(&error))?;
+        let listener = bound.listen(socket.backlog).map_err(|error| error_code(&error))?;
         socket.state = State::Listening(Incoming { listener, waiting: None });
-        Ok(socket.start(Started::Listen)?)
+        Ok(socket.start(Operation::Listen)?)
     }
 
     fn finish_listen(&mut self, this: Resource<TcpSocket>) -> SocketResult<()> {
-        Ok(self.socket(&this)?.finish(Started::Listen)?)
+        Ok(self.socket(&this)?.finish(Operation::Listen)?)
     }
 
     fn accept(
@@ -294,13 +294,13 @@ impl HostTcpSocket for Sockets<'_> {
         };
         let stream = match incoming.waiting.take() {
             None => return Err(ErrorCode::WouldBlock.into()),
-            Some(Err(error)) => return Err(code(&error).into()),
+            Some(Err(error)) => return Err(error_code(&error).into()),
             Some(Ok(stream)) => stream,
         };
         let accepted = Socket { options: socket.options, ..Socket::new(socket.family) };
         let accepted = self.table.push(accepted)?;
         let (input, output) = self.attach(&accepted, stream)?;
-        Ok((give(&accepted), input, output))
+        Ok((retag_owned(&accepted), input, output))
     }
 
     fn local_address(&mut self, this: Resource<TcpSocket>) -> SocketResult<IpSocketAddress> {
@@ -330,11 +330,11 @@ impl HostTcpSocket for Sockets<'_> {
 
     fn set_listen_backlog_size(&mut self, this: Resource<TcpSocket>, value: u64) -> SocketResult<()> {
         let socket = self.socket(&this)?;
-        let size = positive(value)?;
+        let size = check_nonzero(value)?;
         match socket.state {
             // A queue keeps the size that it was made with.
             State::Listening(_) => Err(ErrorCode::NotSupported.into()),
-            State::Fresh | State::Bound(_) => {
+            State::Unbound | State::Bound(_) => {
                 socket.backlog = usize::try_from(size).unwrap_or(usize::MAX);
                 Ok(())
             }
@@ -356,7 +356,7 @@ impl HostTcpSocket for Sockets<'_> {
     }
 
     fn set_keep_alive_idle_time(&mut self, this: Resource<TcpSocket>, value: u64) -> SocketResult<()> {
-        self.socket(&this)?.options.keep_alive_idle_ns = positive(value)?;
+        self.socket(&this)?.options.keep_alive_idle_ns = check_nonzero(value)?;
         Ok(())
     }
 
@@ -365,7 +365,7 @@ impl HostTcpSocket for Sockets<'_> {
     }
 
     fn set_keep_alive_interval(&mut self, this: Resource<TcpSocket>, value: u64) -> SocketResult<()> {
-        self.socket(&this)?.options.keep_alive_interval_ns = positive(value)?;
+        self.socket(&this)?.options.keep_alive_interval_ns = check_nonzero(value)?;
         Ok(())
     }
 
@@ -374,7 +374,7 @@ impl HostTcpSocket for Sockets<'_> {
     }
 
     fn set_keep_alive_count(&mut self, this: Resource<TcpSocket>, value: u32) -> SocketResult<()> {
-        self.socket(&this)?.options.keep_alive_count = positive(value)?;
+        self.socket(&this)?.options.keep_alive_count = check_nonzero(value)?;
         Ok(())
     }
 
@@ -383,7 +383,7 @@ impl HostTcpSocket for Sockets<'_> {
     }
 
     fn set_hop_limit(&mut self, this: Resource<TcpSocket>, value: u8) -> SocketResult<()> {
-        self.socket(&this)?.options.hop_limit = positive(value)?;
+        self.socket(&this)?.options.hop_limit = check_nonzero(value)?;
         Ok(())
     }
 
@@ -392,7 +392,7 @@ impl HostTcpSocket for Sockets<'_> {
     }
 
     fn set_receive_buffer_size(&mut self, this: Resource<TcpSocket>, value: u64) -> SocketResult<()> {
-        self.socket(&this)?.options.receive_buffer_bytes = positive(value)?;
+        self.socket(&this)?.options.receive_buffer_bytes = check_nonzero(value)?;
         Ok(())
     }
 
@@ -401,7 +401,7 @@ impl HostTcpSocket for Sockets<'_> {
     }
 
     fn set_send_buffer_size(&mut self, this: Resource<TcpSocket>, value: u64) -> SocketResult<()> {
-        self.socket(&this)?.options.send_buffer_bytes = positive(value)?;
+        self.socket(&this)?.options.send_buffer_bytes = check_nonzero(value)?;
         Ok(())
     }
 
@@ -423,7 +423,7 @@ impl HostTcpSocket for Sockets<'_> {
     }
 
     fn drop(&mut self, this: Resource<TcpSocket>) -> wasmtime::Result<()> {
-        self.table.delete(give::<_, Socket>(&this))?;
+        self.table.delete(retag_owned::<_, Socket>(&this))?;
         Ok(())
     }
 }

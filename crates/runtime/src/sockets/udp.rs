@@ -21,8 +21,8 @@ use wasmtime_wasi::p2::bindings::sockets::udp::{
 use wasmtime_wasi::p2::bindings::sockets::udp_create_socket;
 use wasmtime_wasi::p2::{DynPollable, Pollable, SocketResult, UdpSocket};
 
-use super::{Sockets, code, family_of};
-use crate::handles::{give, retag};
+use super::{Sockets, error_code, family_of};
+use crate::handles::{retag, retag_owned};
 
 /// Datagrams that one call may send or receive.
 const DATAGRAMS_MAX: usize = 16;
@@ -89,12 +89,12 @@ impl Pollable for Outgoing {
 }
 
 impl Sockets<'_> {
-    fn datagrams(&mut self, this: &Resource<UdpSocket>) -> SocketResult<&mut Socket> {
+    fn udp_socket(&mut self, this: &Resource<UdpSocket>) -> SocketResult<&mut Socket> {
         Ok(self.table.get_mut(&retag::<_, Socket>(this))?)
     }
 
     fn bound(&mut self, this: &Resource<UdpSocket>) -> SocketResult<Shared> {
-        Ok(self.datagrams(this)?.bound.clone().ok_or(ErrorCode::InvalidState)?)
+        Ok(self.udp_socket(this)?.bound.clone().ok_or(ErrorCode::InvalidState)?)
     }
 }
 
@@ -108,7 +108,7 @@ impl udp_create_socket::Host for Sockets<'_> {
             receive_buffer_bytes: BUFFER_BYTES_DEFAULT,
             send_buffer_bytes: BUFFER_BYTES_DEFAULT,
         };
-        Ok(give(&self.table.push(socket)?))
+        Ok(retag_owned(&self.table.push(socket)?))
     }
 }
 
@@ -134,7 +134,7 @@ impl HostUdpSocket for Sockets<'_> {
         if family_of(address.ip()) as u8 != socket.family as u8 {
             return Err(ErrorCode::InvalidArgument.into());
         }
-        let bound = net.bind_datagrams(address.ip(), address.port()).map_err(|error| code(&error))?;
+        let bound = net.bind_datagrams(address.ip(), address.port()).map_err(|error| error_code(&error))?;
         let bound = Bound { socket: bound, peer: None, waiting: VecDeque::new() };
         socket.bound = Some(Arc::new(Mutex::new(bound)));
         socket.is_binding = true;
@@ -142,7 +142,7 @@ impl HostUdpSocket for Sockets<'_> {
     }
 
     fn finish_bind(&mut self, this: Resource<UdpSocket>) -> SocketResult<()> {
-        match std::mem::take(&mut self.datagrams(&this)?.is_binding) {
+        match std::mem::take(&mut self.udp_socket(&this)?.is_binding) {
             true => Ok(()),
             false => Err(ErrorCode::NotInProgress.into()),
         }
@@ -154,7 +154,7 @@ impl HostUdpSocket for Sockets<'_> {
         remote_address: Option<IpSocketAddress>,
     ) -> SocketResult<(Resource<IncomingDatagramStream>, Resource<OutgoingDatagramStream>)> {
         let peer = remote_address.map(SocketAddr::from);
-        let family = self.datagrams(&this)?.family as u8;
+        let family = self.udp_socket(&this)?.family as u8;
         if peer.is_some_and(|peer| {
             peer.port() == 0 || peer.ip().is_unspecified() || family_of(peer.ip()) as u8 != family
         }) {
@@ -172,7 +172,7 @@ impl HostUdpSocket for Sockets<'_> {
         let parent = retag::<_, Socket>(&this);
         let incoming = self.table.push_child(Incoming(Arc::clone(&socket)), &parent)?;
         let outgoing = self.table.push_child(Outgoing { socket, permits: 0 }, &parent)?;
-        Ok((give(&incoming), give(&outgoing)))
+        Ok((retag_owned(&incoming), retag_owned(&outgoing)))
     }
 
     fn local_address(&mut self, this: Resource<UdpSocket>) -> SocketResult<IpSocketAddress> {
@@ -189,29 +189,29 @@ impl HostUdpSocket for Sockets<'_> {
     }
 
     fn unicast_hop_limit(&mut self, this: Resource<UdpSocket>) -> SocketResult<u8> {
-        Ok(self.datagrams(&this)?.hop_limit)
+        Ok(self.udp_socket(&this)?.hop_limit)
     }
 
     fn set_unicast_hop_limit(&mut self, this: Resource<UdpSocket>, value: u8) -> SocketResult<()> {
-        self.datagrams(&this)?.hop_limit = super::positive(value)?;
+        self.udp_socket(&this)?.hop_limit = super::check_nonzero(value)?;
         Ok(())
     }
 
     fn receive_buffer_size(&mut self, this: Resource<UdpSocket>) -> SocketResult<u64> {
-        Ok(self.datagrams(&this)?.receive_buffer_bytes)
+        Ok(self.udp_socket(&this)?.receive_buffer_bytes)
     }
 
     fn set_receive_buffer_size(&mut self, this: Resource<UdpSocket>, value: u64) -> SocketResult<()> {
-        self.datagrams(&this)?.receive_buffer_bytes = super::positive(value)?;
+        self.udp_socket(&this)?.receive_buffer_bytes = super::check_nonzero(value)?;
         Ok(())
     }
 
     fn send_buffer_size(&mut self, this: Resource<UdpSocket>) -> SocketResult<u64> {
-        Ok(self.datagrams(&this)?.send_buffer_bytes)
+        Ok(self.udp_socket(&this)?.send_buffer_bytes)
     }
 
     fn set_send_buffer_size(&mut self, this: Resource<UdpSocket>, value: u64) -> SocketResult<()> {
-        self.datagrams(&this)?.send_buffer_bytes = super::positive(value)?;
+        self.udp_socket(&this)?.send_buffer_bytes = super::check_nonzero(value)?;
         Ok(())
     }
 
@@ -220,7 +220,7 @@ impl HostUdpSocket for Sockets<'_> {
     }
 
     fn drop(&mut self, this: Resource<UdpSocket>) -> wasmtime::Result<()> {
-        self.table.delete(give::<_, Socket>(&this))?;
+        self.table.delete(retag_owned::<_, Socket>(&this))?;
         Ok(())
     }
 }
@@ -239,7 +239,7 @@ impl HostIncomingDatagramStream for Sockets<'_> {
                 Some(Ok(Datagram { from, bytes })) => {
                     received.push(IncomingDatagram { data: bytes.into(), remote_address: from.into() });
                 }
-                Some(Err(error)) if received.is_empty() => return Err(code(&error).into()),
+                Some(Err(error)) if received.is_empty() => return Err(error_code(&error).into()),
                 Some(Err(_)) | None => break,
             }
         }
@@ -254,7 +254,7 @@ impl HostIncomingDatagramStream for Sockets<'_> {
     }
 
     fn drop(&mut self, this: Resource<IncomingDatagramStream>) -> wasmtime::Result<()> {
-        self.table.delete(give::<_, Incoming>(&this))?;
+        self.table.delete(retag_owned::<_, Incoming>(&this))?;
         Ok(())
     }
 }
@@ -294,17 +294,17 @@ impl HostOutgoingDatagramStream for Sockets<'_> {
     }
 
     async fn drop(&mut self, this: Resource<OutgoingDatagramStream>) -> wasmtime::Result<()> {
-        self.table.delete(give::<_, Outgoing>(&this))?;
+        self.table.delete(retag_owned::<_, Outgoing>(&this))?;
         Ok(())
     }
 }
 
 fn send(socket: &mut Bound, datagram: OutgoingDatagram) -> Result<(), ErrorCode> {
-    let given = datagram.remote_address.map(SocketAddr::from);
-    let to = match (socket.peer, given) {
+    let requested = datagram.remote_address.map(SocketAddr::from);
+    let to = match (socket.peer, requested) {
         (Some(peer), None) => peer,
-        (Some(peer), Some(given)) if peer == given => peer,
-        (None, Some(given)) if given.port() != 0 && !given.ip().is_unspecified() => given,
+        (Some(peer), Some(requested)) if peer == requested => peer,
+        (None, Some(requested)) if requested.port() != 0 && !requested.ip().is_unspecified() => requested,
         _ => return Err(ErrorCode::InvalidArgument),
     };
     if datagram.data.len() > DATAGRAM_BYTES_MAX {
@@ -313,6 +313,6 @@ fn send(socket: &mut Bound, datagram: OutgoingDatagram) -> Result<(), ErrorCode>
     match socket.socket.send(datagram.data.into(), to) {
         // Only who has connected hears that nobody is there.
         Err(Error::ConnectionRefused(_)) if socket.peer.is_none() => Ok(()),
-        sent => sent.map_err(|error| code(&error)),
+        sent => sent.map_err(|error| error_code(&error)),
     }
 }

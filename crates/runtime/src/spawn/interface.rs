@@ -9,9 +9,9 @@ use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, subscribe}
 use wasmtime_wasi::runtime::spawn_blocking;
 
 use super::{Child, Environment, SpawnError, Spawner};
-use crate::files::{FileDescription, Open, Root};
-use crate::process::{MAIN, Process};
-use crate::stdio::{PipeReader, PipeWriter, Sink, Stdin, Stdio, ends};
+use crate::files::{ContainerFs, FileDescription, OpenFile};
+use crate::process::{MAIN_PID, Process};
+use crate::stdio::{PipeReader, PipeWriter, Sink, Stdin, Stdio, pipe_pair};
 
 mod generated {
     wasmtime::component::bindgen!({
@@ -31,7 +31,7 @@ use generated::coracle::process::processes::{
     self, Command, ErrorCode, Host, HostPipe, HostProcess, Input, Output, ProcessInfo, Signal,
 };
 
-type Answer<T> = wasmtime::Result<Result<T, ErrorCode>>;
+type HostResult<T> = wasmtime::Result<Result<T, ErrorCode>>;
 
 /// Both ends of a pipe, of which clones go to processes.
 pub struct Pipe {
@@ -50,64 +50,64 @@ impl From<SpawnError> for ErrorCode {
 }
 
 /// A guest's view of its container's processes: what the bindings are implemented for.
-pub(crate) struct Spawning<'a> {
+pub(crate) struct ProcessView<'a> {
     /// None for functions, which start nothing.
     pub(crate) spawner: Option<&'a Spawner>,
     pub(crate) table: &'a mut ResourceTable,
 }
 
-struct HasSpawning;
+struct HasProcesses;
 
-impl HasData for HasSpawning {
-    type Data<'a> = Spawning<'a>;
+impl HasData for HasProcesses {
+    type Data<'a> = ProcessView<'a>;
 }
 
 pub(crate) fn add_to_linker<T: Send + 'static>(
     linker: &mut Linker<T>,
-    spawning: fn(&mut T) -> Spawning<'_>,
+    view: fn(&mut T) -> ProcessView<'_>,
 ) -> wasmtime::Result<()> {
-    processes::add_to_linker::<T, HasSpawning>(linker, spawning)
+    processes::add_to_linker::<T, HasProcesses>(linker, view)
 }
 
 /// A file that is wanted for a standard stream, and where it is read from.
-struct StreamFile {
+struct Redirect {
     path: String,
-    at: u64,
+    offset: u64,
 }
 
-impl StreamFile {
-    async fn open(self, root: Root, flags: DescriptorFlags) -> Result<(Open, u64), ErrorCode> {
-        let Self { path, at } = self;
+impl Redirect {
+    async fn open(self, root: ContainerFs, flags: DescriptorFlags) -> Result<(OpenFile, u64), ErrorCode> {
+        let Self { path, offset } = self;
         let open = move || root.base().open(path.trim_start_matches('/'), true, OpenFlags::empty(), flags);
         match spawn_blocking(open).await {
-            Ok(FileDescription::File { file, .. }) if file.standard().is_none() => Ok((file, at)),
+            Ok(FileDescription::File { file, .. }) if file.standard_stream().is_none() => Ok((file, offset)),
             _ => Err(ErrorCode::NoFile),
         }
     }
 }
 
-impl Spawning<'_> {
-    fn stdin(&self, spawner: &Spawner, input: Input) -> wasmtime::Result<Result<Stdin, StreamFile>> {
+impl ProcessView<'_> {
+    fn stdin(&self, spawner: &Spawner, input: Input) -> wasmtime::Result<Result<Stdin, Redirect>> {
         Ok(Ok(match input {
             Input::Inherited => spawner.stdio.stdin.clone(),
             Input::Empty => Stdin::Empty,
             Input::Pipe(pipe) => Stdin::Shared(self.table.get(&pipe)?.reader.clone()),
-            Input::File((path, at)) => return Ok(Err(StreamFile { path, at })),
+            Input::File((path, offset)) => return Ok(Err(Redirect { path, offset })),
         }))
     }
 
-    fn sink(&self, spawner: &Spawner, output: Output) -> wasmtime::Result<Result<Sink, StreamFile>> {
+    fn sink(&self, spawner: &Spawner, output: Output) -> wasmtime::Result<Result<Sink, Redirect>> {
         Ok(Ok(match output {
             Output::Stdout => spawner.stdio.stdout.clone(),
             Output::Stderr => spawner.stdio.stderr.clone(),
             Output::Discarded => Sink::Discarded,
             Output::Pipe(pipe) => Sink::Shared(self.table.get(&pipe)?.writer.clone()),
-            Output::File(path) => return Ok(Err(StreamFile { path, at: 0 })),
+            Output::File(path) => return Ok(Err(Redirect { path, offset: 0 })),
         }))
     }
 }
 
-async fn opened_sink(sink: Result<Sink, StreamFile>, root: &Root) -> Result<Sink, ErrorCode> {
+async fn open_sink(sink: Result<Sink, Redirect>, root: &ContainerFs) -> Result<Sink, ErrorCode> {
     match sink {
         Ok(sink) => Ok(sink),
         Err(file) => Ok(Sink::File(file.open(root.clone(), DescriptorFlags::WRITE).await?.0)),
@@ -119,25 +119,25 @@ async fn spawn(
     spawner: &Spawner,
     arguments: Vec<String>,
     environment: Environment,
-    stdin: Result<Stdin, StreamFile>,
-    sinks: [Result<Sink, StreamFile>; 2],
+    stdin: Result<Stdin, Redirect>,
+    sinks: [Result<Sink, Redirect>; 2],
 ) -> Result<Child, ErrorCode> {
     let root = spawner.container.files();
     let stdin = match stdin {
         Ok(stdin) => stdin,
         Err(file) => {
-            let (file, at) = file.open(root.clone(), DescriptorFlags::READ).await?;
-            Stdin::file(file, at)
+            let (file, offset) = file.open(root.clone(), DescriptorFlags::READ).await?;
+            Stdin::file(file, offset)
         }
     };
     let [stdout, stderr] = sinks;
-    let (stdout, stderr) = (opened_sink(stdout, root).await?, opened_sink(stderr, root).await?);
+    let (stdout, stderr) = (open_sink(stdout, root).await?, open_sink(stderr, root).await?);
     let stdio = Stdio { stdin, stdout, stderr, tty: spawner.stdio.tty };
     Ok(spawner.spawn(arguments, environment, stdio).await?)
 }
 
-impl Host for Spawning<'_> {
-    async fn spawn(&mut self, command: Command) -> Answer<Resource<Child>> {
+impl Host for ProcessView<'_> {
+    async fn spawn(&mut self, command: Command) -> HostResult<Resource<Child>> {
         let Some(spawner) = self.spawner else { return Ok(Err(ErrorCode::NotFound)) };
         let Command { arguments, environment: variables, working_directory, stdin, stdout, stderr } = command;
         let stdin = self.stdin(spawner, stdin)?;
@@ -149,7 +149,7 @@ impl Host for Spawning<'_> {
         }
     }
 
-    async fn send_signal(&mut self, id: u32, signal: Signal) -> Answer<()> {
+    async fn send_signal(&mut self, id: u32, signal: Signal) -> HostResult<()> {
         let process = self.spawner.and_then(|spawner| spawner.container.processes().get(id));
         let Some(process) = process else { return Ok(Err(ErrorCode::NotFound)) };
         match signal {
@@ -161,7 +161,7 @@ impl Host for Spawning<'_> {
     }
 
     async fn own_id(&mut self) -> wasmtime::Result<u32> {
-        Ok(self.spawner.map_or(MAIN, |spawner| spawner.process.id))
+        Ok(self.spawner.map_or(MAIN_PID, |spawner| spawner.process.id))
     }
 
     async fn processes(&mut self) -> wasmtime::Result<Vec<ProcessInfo>> {
@@ -181,9 +181,9 @@ impl Host for Spawning<'_> {
     }
 }
 
-impl HostPipe for Spawning<'_> {
+impl HostPipe for ProcessView<'_> {
     async fn new(&mut self) -> wasmtime::Result<Resource<Pipe>> {
-        let (reader, writer) = ends();
+        let (reader, writer) = pipe_pair();
         Ok(self.table.push(Pipe { reader, writer })?)
     }
 
@@ -203,7 +203,7 @@ impl HostPipe for Spawning<'_> {
     }
 }
 
-impl HostProcess for Spawning<'_> {
+impl HostProcess for ProcessView<'_> {
     async fn id(&mut self, process: Resource<Child>) -> wasmtime::Result<u32> {
         Ok(self.table.get(&process)?.id)
     }

@@ -11,11 +11,11 @@ use wasmtime_wasi::async_trait;
 use wasmtime_wasi::p2::Pollable;
 
 use crate::exit::{Exit, KILLED};
-use crate::files::Root;
-use crate::process::{Process, Processes, Signals};
+use crate::files::ContainerFs;
+use crate::process::{Process, ProcessTable, Signals};
 use crate::spec::ARGUMENT_BYTES_MAX;
 use crate::stdio::Stdio;
-pub(crate) use interface::{Spawning, add_to_linker};
+pub(crate) use interface::{ProcessView, add_to_linker};
 
 /// Why a guest cannot start a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,10 +36,10 @@ pub(crate) struct Environment {
 #[async_trait]
 pub(crate) trait Container: Send + Sync {
     /// Its files.
-    fn files(&self) -> &Root;
+    fn files(&self) -> &ContainerFs;
 
     /// What runs in it.
-    fn processes(&self) -> &Processes;
+    fn processes(&self) -> &ProcessTable;
 
     /// Starts a program as a process that `parent` has started. Its id, and how it will have ended.
     ///
@@ -78,7 +78,7 @@ impl Spawner {
         if args.iter().map(String::len).chain(variables).sum::<usize>() > ARGUMENT_BYTES_MAX {
             return Err(SpawnError::NotExecutable);
         }
-        let (container, signals) = (Arc::clone(&self.container), self.process.signals.of_child());
+        let (container, signals) = (Arc::clone(&self.container), self.process.signals.for_child());
         let (id, task) =
             container.start_program(args, environment, stdio, signals.clone(), self.process.id).await?;
         Ok(Child { id, signals, parent: self.process.signals.clone(), state: State::Running(task) })
@@ -95,7 +95,7 @@ pub struct Child {
 
 enum State {
     Running(JoinHandle<Exit>),
-    Ended(i32),
+    Exited(i32),
 }
 
 impl Child {
@@ -107,13 +107,13 @@ impl Child {
     pub(crate) fn exit_code(&mut self) -> Option<i32> {
         if let State::Running(task) = &mut self.state
             && task.is_finished()
-            && let Some(ended) = futures::FutureExt::now_or_never(task)
+            && let Some(result) = futures::FutureExt::now_or_never(task)
         {
-            self.state = State::Ended(code(ended));
+            self.state = State::Exited(exit_code_of(result));
         }
         match self.state {
             State::Running(_) => None,
-            State::Ended(code) => Some(code),
+            State::Exited(code) => Some(code),
         }
     }
 
@@ -122,16 +122,16 @@ impl Child {
         let Self { signals, parent, state, .. } = self;
         async move {
             if let State::Running(task) = state {
-                let _foreground = parent.wait_for(signals);
-                *state = State::Ended(code(task.await));
+                let _foreground = parent.push_foreground(signals);
+                *state = State::Exited(exit_code_of(task.await));
             }
-            if let State::Ended(code) = state { *code } else { KILLED }
+            if let State::Exited(code) = state { *code } else { KILLED }
         }
     }
 }
 
-fn code(ended: Result<Exit, tokio::task::JoinError>) -> i32 {
-    ended.map_or(KILLED, |exit| exit.code)
+fn exit_code_of(result: Result<Exit, tokio::task::JoinError>) -> i32 {
+    result.map_or(KILLED, |exit| exit.code)
 }
 
 #[async_trait]

@@ -13,7 +13,7 @@ pub(crate) use http::HttpSettings;
 /// Annotation in which kubelets pass a container's ports.
 const PORTS_ANNOTATION: &str = "io.kubernetes.container.ports";
 /// The capability that every guest has: to listen at any port of its pod.
-const NATURAL_CAPABILITY: &str = "NET_BIND_SERVICE";
+const IMPLICIT_CAPABILITY: &str = "NET_BIND_SERVICE";
 /// Annotation of a pod that says how a component is started which is both a command and an HTTP
 /// handler: `command` or `http`, which it is unless said.
 const ENTRY_ANNOTATION: &str = "runtime.coracle.dev/entry";
@@ -65,13 +65,13 @@ pub(crate) struct GuestSpec {
     /// The TCP ports that the container declares.
     pub(crate) ports: Vec<u16>,
     /// What is wanted of a component that can be started in two ways.
-    pub(crate) entry: Option<Entry>,
+    pub(crate) entry: Option<EntryPoint>,
     pub(crate) http: HttpSettings,
 }
 
 /// How a program is started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum EntryPoint {
     /// Once, from `wasi:cli/run`.
     Command,
     /// For each request, at `wasi:http/incoming-handler`.
@@ -112,7 +112,8 @@ pub(crate) fn refuse_host_access(config: &ContainerConfig, allows_privileged: bo
     }
     let capabilities = security.and_then(|security| security.capabilities.as_ref());
     let added = capabilities.into_iter().flat_map(|capabilities| &capabilities.add_capabilities);
-    if let Some(name) = added.into_iter().find(|name| name.trim_start_matches("CAP_") != NATURAL_CAPABILITY) {
+    if let Some(name) = added.into_iter().find(|name| name.trim_start_matches("CAP_") != IMPLICIT_CAPABILITY)
+    {
         return Err(SpecError::Capability(name.clone()));
     }
     if !config.cdi_devices.is_empty() {
@@ -150,11 +151,11 @@ fn environment(config: &ContainerConfig, hostname: &str) -> Vec<(String, String)
     env
 }
 
-fn entry(sandbox: &PodSandboxConfig) -> Result<Option<Entry>, SpecError> {
+fn entry(sandbox: &PodSandboxConfig) -> Result<Option<EntryPoint>, SpecError> {
     match sandbox.annotations.get(ENTRY_ANNOTATION).map(String::as_str) {
         None => Ok(None),
-        Some("command") => Ok(Some(Entry::Command)),
-        Some("http") => Ok(Some(Entry::Http)),
+        Some("command") => Ok(Some(EntryPoint::Command)),
+        Some("http") => Ok(Some(EntryPoint::Http)),
         Some(other) => {
             let problem = format!("{other:?} is neither \"command\" nor \"http\"");
             Err(SpecError::Annotation { name: ENTRY_ANNOTATION, problem })

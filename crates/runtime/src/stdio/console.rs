@@ -26,17 +26,17 @@ pub(crate) struct Console {
     stdin: Option<Pipe>,
     tty: bool,
     /// None once the program has ended.
-    watchers: Mutex<Option<Vec<Watcher>>>,
+    clients: Mutex<Option<Vec<Client>>>,
 }
 
 /// What one client sees. The program does not wait for it any longer when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Attached {
+pub(crate) struct Attachment {
     pub(crate) stdout: Pipe,
     pub(crate) stderr: Pipe,
 }
 
-impl Drop for Attached {
+impl Drop for Attachment {
     fn drop(&mut self) {
         self.stdout.close();
         self.stderr.close();
@@ -50,8 +50,8 @@ struct Pipes {
 }
 
 #[derive(Debug)]
-struct Watcher {
-    sees: Pipes,
+struct Client {
+    pipes: Pipes,
     /// Since when the program waits for it.
     full_since: Option<Instant>,
 }
@@ -73,8 +73,8 @@ impl Pipes {
 impl Console {
     /// With an input that stays open until somebody ends it, if there is to be one.
     pub(crate) fn new(log: ContainerLog, stdin: bool, tty: bool) -> Self {
-        let watchers = Mutex::new(Some(Vec::new()));
-        Self { log, stdin: stdin.then(Pipe::default), tty, watchers }
+        let clients = Mutex::new(Some(Vec::new()));
+        Self { log, stdin: stdin.then(Pipe::default), tty, clients }
     }
 
     pub(crate) fn log(&self) -> &ContainerLog {
@@ -93,35 +93,35 @@ impl Console {
     ///
     /// # Errors
     /// When too many look already, or the program has ended.
-    pub(crate) fn attach(&self) -> Result<Attached, &'static str> {
-        let mut watchers = self.watchers.lock();
-        let watchers = watchers.as_mut().ok_or("the container has ended")?;
-        watchers.retain(|one| {
-            one.sees.stdout.writable_bytes().is_ok() || one.sees.stderr.writable_bytes().is_ok()
+    pub(crate) fn attach(&self) -> Result<Attachment, &'static str> {
+        let mut clients = self.clients.lock();
+        let clients = clients.as_mut().ok_or("the container has ended")?;
+        clients.retain(|client| {
+            client.pipes.stdout.writable_bytes().is_ok() || client.pipes.stderr.writable_bytes().is_ok()
         });
-        if watchers.len() >= ATTACHED_MAX {
+        if clients.len() >= ATTACHED_MAX {
             return Err("too many clients are attached to the container");
         }
-        let sees = Pipes::default();
-        let attached = Attached { stdout: sees.stdout.clone(), stderr: sees.stderr.clone() };
-        watchers.push(Watcher { sees, full_since: None });
+        let pipes = Pipes::default();
+        let attached = Attachment { stdout: pipes.stdout.clone(), stderr: pipes.stderr.clone() };
+        clients.push(Client { pipes, full_since: None });
         Ok(attached)
     }
 
     /// Writes to the log and to all who look.
     pub(crate) fn write(&self, source: Source, bytes: &Bytes) {
         self.log.write(source, bytes);
-        let watchers = self.watchers.lock();
-        watchers.iter().flatten().for_each(|one| one.sees.pipe(source).push(bytes.clone()));
+        let clients = self.clients.lock();
+        clients.iter().flatten().for_each(|client| client.pipes.pipe(source).push(bytes.clone()));
     }
 
     /// As [`Pipe::writable_bytes`] of the fullest pipe.
     pub(super) fn writable_bytes(&self, source: Source) -> usize {
-        let watchers = self.watchers.lock();
-        watchers
+        let clients = self.clients.lock();
+        clients
             .iter()
             .flatten()
-            .filter_map(|one| one.sees.pipe(source).writable_bytes().ok())
+            .filter_map(|client| client.pipes.pipe(source).writable_bytes().ok())
             .min()
             .unwrap_or(PIPE_BYTES)
     }
@@ -129,14 +129,14 @@ impl Console {
     /// Ready once everybody has room or has been given up, which only shows when it is asked again.
     pub(super) fn poll_writable(&self, source: Source, cx: &Context<'_>) -> Poll<()> {
         let mut waiting = false;
-        for one in self.watchers.lock().iter_mut().flatten() {
-            if one.sees.pipe(source).poll_writable(cx).is_ready() {
-                one.full_since = None;
+        for client in self.clients.lock().iter_mut().flatten() {
+            if client.pipes.pipe(source).poll_writable(cx).is_ready() {
+                client.full_since = None;
                 continue;
             }
-            let since = *one.full_since.get_or_insert_with(Instant::now);
+            let since = *client.full_since.get_or_insert_with(Instant::now);
             if since.elapsed() >= STALL_MAX {
-                one.sees.close();
+                client.pipes.close();
             } else {
                 waiting = true;
             }
@@ -150,9 +150,9 @@ impl Console {
         if let Some(stdin) = &self.stdin {
             stdin.close();
         }
-        for one in self.watchers.lock().take().into_iter().flatten() {
-            one.sees.stdout.finish();
-            one.sees.stderr.finish();
+        for client in self.clients.lock().take().into_iter().flatten() {
+            client.pipes.stdout.finish();
+            client.pipes.stderr.finish();
         }
     }
 }
@@ -194,7 +194,7 @@ mod tests {
                 && console.poll_writable(Source::Stdout, &cx).is_pending()
         );
         assert!(console.poll_writable(Source::Stderr, &cx).is_ready());
-        console.watchers.lock().as_mut().unwrap()[0].full_since = Instant::now().checked_sub(STALL_MAX);
+        console.clients.lock().as_mut().unwrap()[0].full_since = Instant::now().checked_sub(STALL_MAX);
         assert!(console.poll_writable(Source::Stdout, &cx).is_ready());
         assert!(console.writable_bytes(Source::Stdout) == PIPE_BYTES && slow.stdout.take(1).is_none());
     }

@@ -21,15 +21,15 @@ use wasmtime_wasi::p2::{
 use wasmtime_wasi::runtime::spawn_blocking;
 use wasmtime_wasi::{WasiCtxBuilder, async_trait};
 
-pub(crate) use console::{Attached, Console};
-pub(crate) use pipe::{Closed, PIPE_BYTES, Pipe, PipeReader, PipeWriter, ends};
+pub(crate) use console::{Attachment, Console};
+pub(crate) use pipe::{Closed, PIPE_BYTES, Pipe, PipeReader, PipeWriter, pipe_pair};
 pub(crate) use terminal::{Terminal, process_output};
 
-use crate::files::Open;
+use crate::files::OpenFile;
 use crate::log::Source;
 
 /// How often a guest that cannot write looks whether it still must wait.
-const LOOK_PERIOD: Duration = Duration::from_secs(5);
+const REPOLL_PERIOD: Duration = Duration::from_secs(5);
 
 /// The standard streams of one instance.
 #[derive(Clone)]
@@ -62,7 +62,7 @@ pub(crate) enum Sink {
     /// To other programs.
     Shared(PipeWriter),
     /// To the end of a file.
-    File(Open),
+    File(OpenFile),
     Discarded,
 }
 
@@ -85,8 +85,8 @@ impl Stdio {
 
 impl Stdin {
     /// A file from this byte on.
-    pub(crate) fn file(file: Open, at: u64) -> Self {
-        Self::File(SharedInput(Arc::new(tokio::sync::Mutex::new(file.reader(at)))))
+    pub(crate) fn file(file: OpenFile, offset: u64) -> Self {
+        Self::File(SharedInput(Arc::new(tokio::sync::Mutex::new(file.reader(offset)))))
     }
 
     /// For a guest to read. `tty` says whether what a client sends comes from a terminal.
@@ -153,7 +153,7 @@ impl Sink {
         }
     }
 
-    fn room(&self) -> Result<usize, Closed> {
+    fn writable_bytes(&self) -> Result<usize, Closed> {
         match self {
             Self::Console(console, source) => Ok(console.writable_bytes(*source)),
             Self::Pipe(pipe) => pipe.writable_bytes(),
@@ -250,10 +250,10 @@ impl StdoutStream for Output {
 impl AsyncWrite for Output {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.sink.poll_writable(cx));
-        let Ok(room) = self.sink.room() else {
+        let Ok(capacity) = self.sink.writable_bytes() else {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         };
-        let count = bytes.len().min(room);
+        let count = bytes.len().min(capacity);
         self.sink.write(Bytes::copy_from_slice(&bytes[..count]));
         Poll::Ready(Ok(count))
     }
@@ -271,7 +271,7 @@ impl AsyncWrite for Output {
 impl Pollable for Output {
     async fn ready(&mut self) {
         // Asked again now and then: a console gives up who does not read.
-        let writable = || tokio::time::timeout(LOOK_PERIOD, poll_fn(|cx| self.sink.poll_writable(cx)));
+        let writable = || tokio::time::timeout(REPOLL_PERIOD, poll_fn(|cx| self.sink.poll_writable(cx)));
         while writable().await.is_err() {}
     }
 }
@@ -291,6 +291,6 @@ impl OutputStream for Output {
     }
 
     fn check_write(&mut self) -> StreamResult<usize> {
-        self.sink.room().map_err(|Closed| StreamError::Closed)
+        self.sink.writable_bytes().map_err(|Closed| StreamError::Closed)
     }
 }

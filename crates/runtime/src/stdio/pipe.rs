@@ -26,7 +26,7 @@ struct State {
     finished: bool,
     /// Nobody will read.
     closed: bool,
-    waiting: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
 /// Nobody reads the pipe any more.
@@ -34,14 +34,14 @@ struct State {
 pub(crate) struct Closed;
 
 impl State {
-    fn wait(&mut self, cx: &Context<'_>) {
-        if !self.waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
-            self.waiting.push(cx.waker().clone());
+    fn register(&mut self, cx: &Context<'_>) {
+        if !self.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
+            self.wakers.push(cx.waker().clone());
         }
     }
 
     fn wake(&mut self) {
-        self.waiting.drain(..).for_each(Waker::wake);
+        self.wakers.drain(..).for_each(Waker::wake);
     }
 }
 
@@ -72,7 +72,7 @@ impl Pipe {
         if state.bytes < PIPE_BYTES || state.closed || state.finished {
             return Poll::Ready(());
         }
-        state.wait(cx);
+        state.register(cx);
         Poll::Pending
     }
 
@@ -89,7 +89,7 @@ impl Pipe {
 
     /// Ends the input for whoever reads now; later reads get what is written later. That is what
     /// Ctrl-D means: a shell goes on after the program that it ended.
-    pub(crate) fn pause(&self) {
+    pub(crate) fn push_eof(&self) {
         let mut state = self.0.lock();
         state.chunks.push_back(Bytes::new());
         state.wake();
@@ -135,7 +135,7 @@ impl Pipe {
         if !state.chunks.is_empty() || state.finished || state.closed {
             return Poll::Ready(());
         }
-        state.wait(cx);
+        state.register(cx);
         Poll::Pending
     }
 
@@ -166,7 +166,7 @@ struct ReadEnd(Pipe);
 struct WriteEnd(Pipe);
 
 /// The two ends of a new pipe between programs.
-pub(crate) fn ends() -> (PipeReader, PipeWriter) {
+pub(crate) fn pipe_pair() -> (PipeReader, PipeWriter) {
     let pipe = Pipe::default();
     (PipeReader(Arc::new(ReadEnd(pipe.clone()))), PipeWriter(Arc::new(WriteEnd(pipe))))
 }
@@ -218,14 +218,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_pipe_is_over_with_its_last_writer_and_its_last_reader() {
-        let (reader, writer) = ends();
+        let (reader, writer) = pipe_pair();
         let other = writer.clone();
         drop(writer);
         other.pipe().push("a".into());
         assert_eq!(reader.pipe().writable_bytes(), Ok(PIPE_BYTES - 1));
         drop(other);
         assert_eq!([reader.pipe().recv(9).await, reader.pipe().recv(9).await], [Some("a".into()), None]);
-        let (reader, writer) = ends();
+        let (reader, writer) = pipe_pair();
         drop((reader.clone(), reader));
         assert_eq!(writer.pipe().writable_bytes(), Err(Closed));
     }
@@ -234,7 +234,7 @@ mod tests {
     async fn input_may_go_on_after_an_end() {
         let pipe = Pipe::default();
         pipe.push("a".into());
-        pipe.pause();
+        pipe.push_eof();
         pipe.push("b".into());
         assert_eq!([pipe.recv(9).await, pipe.recv(9).await], [Some("a".into()), None]);
         assert_eq!(pipe.recv(9).await, Some("b".into()));

@@ -10,14 +10,14 @@
 const LINE_BYTES_MAX: usize = 4095;
 
 const INTERRUPT: u8 = 0x03;
-const END: u8 = 0x04;
+const EOF: u8 = 0x04;
 const BACKSPACE: u8 = 0x08;
 const QUIT: u8 = 0x1c;
 const DELETE: u8 = 0x7f;
 const ERASE_WORD: u8 = 0x17;
 const ERASE_LINE: u8 = 0x15;
 const ESCAPE: u8 = 0x1b;
-const ESCAPE_NAME: &[u8] = b"[O";
+const ESCAPE_INTRODUCERS: &[u8] = b"[O";
 
 /// One user's terminal.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(crate) struct Terminal {
 enum Escape {
     #[default]
     None,
-    Begun,
+    Started,
     Inside,
 }
 
@@ -43,27 +43,27 @@ pub(crate) struct TerminalInput {
     /// For the user's screen.
     pub(crate) echo: Vec<u8>,
     /// The user says that the input ends.
-    pub(crate) ends: bool,
+    pub(crate) is_eof: bool,
     /// The user wants the program to end.
-    pub(crate) interrupts: bool,
+    pub(crate) is_interrupt: bool,
 }
 
 impl Terminal {
     /// Takes keys.
-    pub(crate) fn typed(&mut self, keys: &[u8]) -> TerminalInput {
+    pub(crate) fn process_input(&mut self, keys: &[u8]) -> TerminalInput {
         let mut typed = TerminalInput::default();
         for key in keys {
-            self.key(*key, &mut typed);
+            self.process_key(*key, &mut typed);
         }
         typed
     }
 
-    fn key(&mut self, key: u8, typed: &mut TerminalInput) {
+    fn process_key(&mut self, key: u8, typed: &mut TerminalInput) {
         if self.escape != Escape::None || key == ESCAPE {
             // Arrows and the like, which no line is edited with here.
             self.escape = match self.escape {
-                Escape::None => Escape::Begun,
-                Escape::Begun if ESCAPE_NAME.contains(&key) => Escape::Inside,
+                Escape::None => Escape::Started,
+                Escape::Started if ESCAPE_INTRODUCERS.contains(&key) => Escape::Inside,
                 Escape::Inside if !(0x40..=0x7e).contains(&key) => Escape::Inside,
                 _ => Escape::None,
             };
@@ -77,15 +77,15 @@ impl Terminal {
             }
             INTERRUPT | QUIT => {
                 typed.echo.extend_from_slice(if key == INTERRUPT { b"^C\r\n" } else { b"^\\\r\n" });
-                typed.interrupts |= self.line.is_empty();
+                typed.is_interrupt |= self.line.is_empty();
                 if !self.line.is_empty() {
                     // An empty line, so that a shell shows its prompt again.
                     self.line.clear();
                     typed.input.push(b'\n');
                 }
             }
-            END if self.line.is_empty() => typed.ends = true,
-            END => typed.input.append(&mut self.line),
+            EOF if self.line.is_empty() => typed.is_eof = true,
+            EOF => typed.input.append(&mut self.line),
             BACKSPACE | DELETE => {
                 self.erase_character(typed);
             }
@@ -118,14 +118,14 @@ impl Terminal {
 
 /// What a program writes, as a screen wants it.
 pub(crate) fn process_output(output: &[u8]) -> Vec<u8> {
-    let mut shown = Vec::with_capacity(output.len() + 16);
+    let mut translated = Vec::with_capacity(output.len() + 16);
     for byte in output {
         if *byte == b'\n' {
-            shown.push(b'\r');
+            translated.push(b'\r');
         }
-        shown.push(*byte);
+        translated.push(*byte);
     }
-    shown
+    translated
 }
 
 #[cfg(test)]
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     fn after(keys: &str) -> (String, String) {
-        let typed = Terminal::default().typed(keys.as_bytes());
+        let typed = Terminal::default().process_input(keys.as_bytes());
         (String::from_utf8(typed.input).unwrap(), String::from_utf8(typed.echo).unwrap())
     }
 
@@ -158,10 +158,10 @@ mod tests {
     #[test]
     fn the_user_ends_input_and_program() {
         let mut terminal = Terminal::default();
-        assert!(!terminal.typed(b"a\x04").ends);
-        assert!(terminal.typed(b"\x04").ends);
-        assert!(!terminal.typed(b"a\x03").interrupts);
-        assert!(terminal.typed(b"\x03").interrupts);
+        assert!(!terminal.process_input(b"a\x04").is_eof);
+        assert!(terminal.process_input(b"\x04").is_eof);
+        assert!(!terminal.process_input(b"a\x03").is_interrupt);
+        assert!(terminal.process_input(b"\x03").is_interrupt);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use crate::stdio::Closed;
 
 /// Pieces of all channels of a connection that wait to be sent; more wait to be queued.
-const PIECES_MAX: usize = 8;
+const CHUNKS_MAX: usize = 8;
 
 /// A piece of what a channel carries.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct ChannelChunk {
 #[derive(Debug, Clone)]
 pub(super) struct Output {
     channel: u32,
-    pieces: mpsc::Sender<ChannelChunk>,
+    chunks: mpsc::Sender<ChannelChunk>,
 }
 
 /// How long a client may take to hang up once everything was sent. Until then what it still sends is
@@ -32,12 +32,12 @@ pub(super) const LINGER_MAX: Duration = Duration::from_secs(5);
 
 /// Where the pieces of a connection are queued: the sending end, and the one that frames them.
 pub(super) fn queue() -> (mpsc::Sender<ChannelChunk>, mpsc::Receiver<ChannelChunk>) {
-    mpsc::channel(PIECES_MAX)
+    mpsc::channel(CHUNKS_MAX)
 }
 
 impl Output {
-    pub(super) fn new(channel: u32, pieces: mpsc::Sender<ChannelChunk>) -> Self {
-        Self { channel, pieces }
+    pub(super) fn new(channel: u32, chunks: mpsc::Sender<ChannelChunk>) -> Self {
+        Self { channel, chunks }
     }
 
     /// Sends bytes once it is their turn.
@@ -54,7 +54,7 @@ impl Output {
     }
 
     async fn queue(&self, bytes: Bytes, is_last: bool) -> Result<(), Closed> {
-        let piece = ChannelChunk { channel: self.channel, bytes, is_last };
-        self.pieces.send(piece).await.map_err(|_| Closed)
+        let chunk = ChannelChunk { channel: self.channel, bytes, is_last };
+        self.chunks.send(chunk).await.map_err(|_| Closed)
     }
 }

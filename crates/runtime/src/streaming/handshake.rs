@@ -86,20 +86,20 @@ pub(super) fn negotiate(purpose: Purpose, headers: &HeaderMap) -> Result<Negotia
 }
 
 fn spdy(purpose: Purpose, headers: &HeaderMap) -> Result<NegotiatedProtocol, HandshakeError> {
-    let offered = names(headers, &STREAM_PROTOCOL);
-    let known = |name: &str| offered.iter().any(|offer| offer == name);
+    let offered = header_values(headers, &STREAM_PROTOCOL);
+    let is_offered = |name: &str| offered.iter().any(|offer| offer == name);
     let chosen = match purpose {
         // Who names none speaks the first version.
         Purpose::Command if offered.is_empty() => Some(("", 1)),
-        Purpose::Command => COMMAND_SPDY.into_iter().find(|(name, _)| known(name)),
-        Purpose::PortForward => (offered.is_empty() || known(FORWARD_SPDY)).then_some((FORWARD_SPDY, 0)),
+        Purpose::Command => COMMAND_SPDY.into_iter().find(|(name, _)| is_offered(name)),
+        Purpose::PortForward => (offered.is_empty() || is_offered(FORWARD_SPDY)).then_some((FORWARD_SPDY, 0)),
     };
     let (name, version) = chosen.ok_or(HandshakeError::Protocol(offered))?;
-    let mut answer = upgraded(SPDY);
+    let mut response_headers = upgrade_headers(SPDY);
     if !name.is_empty() {
-        answer.insert(STREAM_PROTOCOL, HeaderValue::from_static(name));
+        response_headers.insert(STREAM_PROTOCOL, HeaderValue::from_static(name));
     }
-    Ok(NegotiatedProtocol { framing: Framing::Spdy, version, headers: answer })
+    Ok(NegotiatedProtocol { framing: Framing::Spdy, version, headers: response_headers })
 }
 
 fn websocket(purpose: Purpose, headers: &HeaderMap) -> Result<NegotiatedProtocol, HandshakeError> {
@@ -107,7 +107,7 @@ fn websocket(purpose: Purpose, headers: &HeaderMap) -> Result<NegotiatedProtocol
     if headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|version| version != "13") {
         return Err(HandshakeError::WebSocket);
     }
-    let offered = names(headers, &SEC_WEBSOCKET_PROTOCOL);
+    let offered = header_values(headers, &SEC_WEBSOCKET_PROTOCOL);
     let choice = |offer: &String| -> Option<(&'static str, u8, Framing)> {
         if purpose == Purpose::PortForward && offer == FORWARD_TUNNEL {
             return Some((FORWARD_TUNNEL, 0, Framing::Tunnel));
@@ -123,21 +123,21 @@ fn websocket(purpose: Purpose, headers: &HeaderMap) -> Result<NegotiatedProtocol
         false => offered.iter().find_map(choice),
     };
     let (name, version, framing) = chosen.ok_or(HandshakeError::Protocol(offered))?;
-    let mut answer = upgraded(WEBSOCKET);
+    let mut response_headers = upgrade_headers(WEBSOCKET);
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()));
-    answer.insert(SEC_WEBSOCKET_ACCEPT, accept.map_err(|_| HandshakeError::WebSocket)?);
+    response_headers.insert(SEC_WEBSOCKET_ACCEPT, accept.map_err(|_| HandshakeError::WebSocket)?);
     if !name.is_empty() {
-        answer.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
+        response_headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
     }
-    Ok(NegotiatedProtocol { framing, version, headers: answer })
+    Ok(NegotiatedProtocol { framing, version, headers: response_headers })
 }
 
-fn upgraded(to: HeaderValue) -> HeaderMap {
+fn upgrade_headers(to: HeaderValue) -> HeaderMap {
     HeaderMap::from_iter([(CONNECTION, HeaderValue::from_static("Upgrade")), (UPGRADE, to)])
 }
 
 /// The names in all headers of one kind, each of which may list several.
-fn names(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
+fn header_values(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
     let texts = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     let names = texts.flat_map(|text| text.split(',')).map(str::trim);
     names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     fn request(upgrade: &'static str, protocols: &'static str) -> HeaderMap {
-        let mut headers = upgraded(HeaderValue::from_static(upgrade));
+        let mut headers = upgrade_headers(HeaderValue::from_static(upgrade));
         headers.insert(SEC_WEBSOCKET_KEY, HeaderValue::from_static("dGhlIHNhbXBsZSBub25jZQ=="));
         headers.insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         for name in [STREAM_PROTOCOL, SEC_WEBSOCKET_PROTOCOL] {

@@ -44,14 +44,14 @@ const TICKETS_MAX: usize = 1000;
 /// Connections at a time; more wait to be accepted.
 const CONNECTIONS_MAX: usize = 1024;
 /// How long a client may take for the head of its request.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a client is to be joined to. Containers that end in the meantime are not held back.
 pub(crate) enum Session {
     /// A command beside the container's program.
-    Exec { workload: Weak<Workload>, command: Command, wanted: RequestedStreams },
+    Exec { workload: Weak<Workload>, command: Command, requested: RequestedStreams },
     /// The container's program.
-    Attach { workload: Weak<Workload>, stdin_once: bool, wanted: RequestedStreams },
+    Attach { workload: Weak<Workload>, stdin_once: bool, requested: RequestedStreams },
     /// Ports of a pod; a client may name others, unless it cannot.
     PortForward { net: PodNet, ports: Vec<u16> },
 }
@@ -67,7 +67,7 @@ pub(crate) enum StreamingError {
 
 /// The server. Clones are the same one.
 #[derive(Clone)]
-pub(crate) struct Streaming {
+pub(crate) struct StreamingServer {
     inner: Arc<Inner>,
 }
 
@@ -77,7 +77,7 @@ struct Inner {
     shutdown: CancellationToken,
 }
 
-impl Streaming {
+impl StreamingServer {
     /// Serves until shutdown, once there is something to serve.
     pub(crate) fn new(shutdown: CancellationToken) -> Self {
         Self { inner: Arc::new(Inner { address: OnceCell::new(), tickets: Mutex::default(), shutdown }) }
@@ -91,7 +91,7 @@ impl Streaming {
         let address = self.inner.address.get_or_try_init(|| self.listen()).await?;
         let secret = hex::encode(rand::random::<[u8; 32]>());
         let mut tickets = self.inner.tickets.lock();
-        tickets.retain(|_, (since, _)| since.elapsed() < TICKET_TTL);
+        tickets.retain(|_, (issued_at, _)| issued_at.elapsed() < TICKET_TTL);
         if tickets.len() >= TICKETS_MAX {
             return Err(StreamingError::TooMany);
         }
@@ -119,9 +119,9 @@ impl Streaming {
     }
 
     async fn accept(&self, listener: TcpListener) {
-        let turns = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let Ok(turn) = Arc::clone(&turns).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
@@ -133,48 +133,48 @@ impl Streaming {
             let server = self.clone();
             tokio::spawn(async move {
                 let shutdown = server.inner.shutdown.clone();
-                shutdown.run_until_cancelled(server.connection(stream)).await;
-                drop(turn);
+                shutdown.run_until_cancelled(server.serve_connection(stream)).await;
+                drop(permit);
             });
         }
     }
 
     /// One request, and the streams that it turns into.
-    async fn connection(&self, stream: TcpStream) {
+    async fn serve_connection(&self, stream: TcpStream) {
         // Keys and prompts are small and urgent.
         let _ = stream.set_nodelay(true);
         let upgraded = Mutex::new(None);
-        let answer = service_fn(|mut request: Request<Incoming>| {
-            let (response, session) = self.answer(&request);
+        let service = service_fn(|mut request: Request<Incoming>| {
+            let (response, session) = self.handle_upgrade(&request);
             if let Some(session) = session {
                 *upgraded.lock() = Some((hyper::upgrade::on(&mut request), session));
             }
             std::future::ready(Ok::<_, Infallible>(response))
         });
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-        let served = server.serve_connection(TokioIo::new(stream), answer).with_upgrades().await;
+        server.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
+        let served = server.serve_connection(TokioIo::new(stream), service).with_upgrades().await;
         if let Err(error) = served {
             return tracing::debug!(%error, "a request for streams broke off");
         }
-        let Some((upgrade, (session, agreed))) = upgraded.into_inner() else { return };
+        let Some((upgrade, (session, protocol))) = upgraded.into_inner() else { return };
         match upgrade.await {
-            Ok(stream) => serve(TokioIo::new(stream), session, &agreed).await,
+            Ok(stream) => serve(TokioIo::new(stream), session, &protocol).await,
             Err(error) => tracing::debug!(%error, "streams were not taken up"),
         }
     }
 
-    fn answer(
+    fn handle_upgrade(
         &self,
         request: &Request<Incoming>,
     ) -> (Response<String>, Option<(Session, NegotiatedProtocol)>) {
-        let refuse = |code, why: String| {
-            let mut response = Response::new(why);
+        let refuse = |code, reason: String| {
+            let mut response = Response::new(reason);
             *response.status_mut() = code;
             (response, None)
         };
         let ticket = self.inner.tickets.lock().remove(request.uri().path());
-        let Some((_, session)) = ticket.filter(|(since, _)| since.elapsed() < TICKET_TTL) else {
+        let Some((_, session)) = ticket.filter(|(issued_at, _)| issued_at.elapsed() < TICKET_TTL) else {
             return refuse(
                 StatusCode::NOT_FOUND,
                 "there is no such stream, or it was taken up already\n".into(),
@@ -185,35 +185,35 @@ impl Streaming {
             _ => Purpose::Command,
         };
         match negotiate(purpose, request.headers()) {
-            Ok(agreed) => {
+            Ok(protocol) => {
                 let mut response = Response::new(String::new());
                 *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-                *response.headers_mut() = agreed.headers.clone();
-                (response, Some((session, agreed)))
+                *response.headers_mut() = protocol.headers.clone();
+                (response, Some((session, protocol)))
             }
-            Err(why) => refuse(StatusCode::BAD_REQUEST, format!("{why}\n")),
+            Err(reason) => refuse(StatusCode::BAD_REQUEST, format!("{reason}\n")),
         }
     }
 }
 
-async fn serve<T>(io: T, session: Session, agreed: &NegotiatedProtocol)
+async fn serve<T>(io: T, session: Session, protocol: &NegotiatedProtocol)
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (target, wanted) = match session {
-        Session::Exec { workload, command, wanted } => {
-            (workload.upgrade().map(|workload| Target::Exec { workload, command }), wanted)
+    let (target, requested) = match session {
+        Session::Exec { workload, command, requested } => {
+            (workload.upgrade().map(|workload| Target::Exec { workload, command }), requested)
         }
-        Session::Attach { workload, stdin_once, wanted } => {
+        Session::Attach { workload, stdin_once, requested } => {
             let target = |workload: Arc<Workload>| {
-                let seen = workload.console().attach();
-                Target::Attach { workload, stdin_once, seen }
+                let attachment = workload.console().attach();
+                Target::Attach { workload, stdin_once, attachment }
             };
-            (workload.upgrade().map(target), wanted)
+            (workload.upgrade().map(target), requested)
         }
         Session::PortForward { net, ports } => {
-            return port_forward::serve(io, agreed.framing, net, &ports).await;
+            return port_forward::serve(io, protocol.framing, net, &ports).await;
         }
     };
-    remote_command::serve(io, agreed, wanted, target.unwrap_or(Target::Gone)).await;
+    remote_command::serve(io, protocol, requested, target.unwrap_or(Target::Gone)).await;
 }

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::channel::{Output, queue};
 use super::handshake::Framing;
-use super::remote_command::until_both_end;
+use super::remote_command::drive_session;
 use super::{spdy, websocket};
 use crate::stdio::{PIPE_BYTES, Pipe};
 
@@ -30,8 +30,8 @@ pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     match framing {
         Framing::Spdy => over_spdy(io, net).await,
         Framing::Tunnel => {
-            let (inner, work) = websocket::tunnel(io);
-            until_both_end(over_spdy(inner, net), work).await;
+            let (inner, driver) = websocket::tunnel(io);
+            drive_session(over_spdy(inner, net), driver).await;
         }
         Framing::WebSocket { base64 } => over_websocket(io, base64, net, ports).await,
     }
@@ -39,7 +39,7 @@ pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 
 /// A pair of streams for each connection: one for its bytes, one for what goes wrong.
 async fn over_spdy<T: AsyncRead + AsyncWrite + Send + 'static>(io: T, net: PodNet) {
-    let (mut streams, work) = spdy::serve(io);
+    let (mut streams, driver) = spdy::serve(io);
     let session = async move {
         let mut unpaired: HashMap<String, spdy::Stream> = HashMap::new();
         let mut connections = JoinSet::new();
@@ -64,7 +64,7 @@ async fn over_spdy<T: AsyncRead + AsyncWrite + Send + 'static>(io: T, net: PodNe
             });
         }
     };
-    until_both_end(session, work).await;
+    drive_session(session, driver).await;
 }
 
 /// One connection for each port, from the beginning. Each channel first tells its port.
@@ -74,29 +74,29 @@ async fn over_websocket<T: AsyncRead + AsyncWrite + Unpin + Send>(
     net: PodNet,
     ports: &[u16],
 ) {
-    let (pieces, queued) = queue();
+    let (chunks, queued) = queue();
     let channels = ports.iter().take(PORTS_MAX).zip((0_u8..).step_by(2)).map(|(port, channel)| {
-        let output = |channel: u8| Output::new(u32::from(channel), pieces.clone());
+        let output = |channel: u8| Output::new(u32::from(channel), chunks.clone());
         (*port, channel, Pipe::default(), output(channel), output(channel + 1))
     });
     let channels: Vec<_> = channels.collect();
-    drop(pieces);
+    drop(chunks);
     let inputs = channels.iter().map(|(_, channel, input, ..)| (*channel, input.clone())).collect();
     let session = async move {
         let all = channels.iter().map(async |(port, _, input, data, error)| {
-            let told = Bytes::copy_from_slice(&port.to_le_bytes());
-            if data.send(told.clone()).await.is_ok() && error.send(told).await.is_ok() {
+            let port_prefix = Bytes::copy_from_slice(&port.to_le_bytes());
+            if data.send(port_prefix.clone()).await.is_ok() && error.send(port_prefix).await.is_ok() {
                 forward(&net, *port, input, data, error).await;
             }
         });
         futures::future::join_all(all).await;
     };
-    until_both_end(session, websocket::relay_channels(io, base64, inputs, queued)).await;
+    drive_session(session, websocket::relay_channels(io, base64, inputs, queued)).await;
 }
 
 async fn forward(net: &PodNet, port: u16, input: &Pipe, data: &Output, error: &Output) {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let why = match net.connect(address).await {
+    let reason = match net.connect(address).await {
         Ok(stream) => {
             let (mut from, mut to) = tokio::io::split(stream);
             let sending = async {
@@ -122,8 +122,8 @@ async fn forward(net: &PodNet, port: u16, input: &Pipe, data: &Output, error: &O
             tokio::join!(sending, receiving);
             String::new()
         }
-        Err(why) => format!("cannot connect to port {port} in the pod: {why}"),
+        Err(reason) => format!("cannot connect to port {port} in the pod: {reason}"),
     };
     data.finish("").await;
-    error.finish(why).await;
+    error.finish(reason).await;
 }

@@ -20,7 +20,7 @@ use super::{spdy, websocket};
 use crate::exec::Command;
 use crate::exit::Exit;
 use crate::process::Signals;
-use crate::stdio::{Attached, PIPE_BYTES, Pipe, Terminal, process_output};
+use crate::stdio::{Attachment, PIPE_BYTES, Pipe, Terminal, process_output};
 use crate::workload::Workload;
 
 /// How long a client may take to open its streams.
@@ -33,7 +33,7 @@ const STATUS_VERSION: u8 = 4;
 const KUBECTL_VERSION: u8 = 5;
 /// What a program says comes this much later than the connection: kubectl 1.30 to 1.33 loses what
 /// reaches it before it is ready (<https://github.com/kubernetes/kubernetes/issues/131189>).
-const HEAD_START: Duration = Duration::from_millis(50);
+const OUTPUT_DELAY: Duration = Duration::from_millis(50);
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
@@ -59,7 +59,7 @@ pub(super) enum Target {
         workload: Arc<Workload>,
         stdin_once: bool,
         /// What the program writes since the client came, or why it is not to see that.
-        seen: Result<Attached, &'static str>,
+        attachment: Result<Attachment, &'static str>,
     },
     /// A container that has ended.
     Gone,
@@ -78,33 +78,33 @@ struct Client {
 /// Serves one client to its end, or the program's.
 pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     io: T,
-    agreed: &NegotiatedProtocol,
-    wanted: RequestedStreams,
+    protocol: &NegotiatedProtocol,
+    requested: RequestedStreams,
     target: Target,
 ) {
-    let version = agreed.version;
-    let Framing::WebSocket { base64 } = agreed.framing else {
-        let (mut streams, work) = spdy::serve(io);
+    let version = protocol.version;
+    let Framing::WebSocket { base64 } = protocol.framing else {
+        let (mut streams, driver) = spdy::serve(io);
         let session = async move {
-            match timeout(STREAMS_TIMEOUT, gather(&mut streams, version, wanted)).await {
-                Ok(Some(client)) => join(client, version, wanted, target).await,
+            match timeout(STREAMS_TIMEOUT, accept_streams(&mut streams, version, requested)).await {
+                Ok(Some(client)) => run_session(client, version, requested, target).await,
                 _ => tracing::debug!("a client did not open its streams"),
             }
         };
-        return until_both_end(session, work).await;
+        return drive_session(session, driver).await;
     };
-    let (pieces, queued) = queue();
-    let stdin = wanted.stdin.then(Pipe::default);
+    let (chunks, queued) = queue();
+    let stdin = requested.stdin.then(Pipe::default);
     let inputs = HashMap::from_iter(stdin.clone().map(|stdin| (STDIN, stdin)));
-    let output = |channel| Output::new(u32::from(channel), pieces.clone());
+    let output = |channel| Output::new(u32::from(channel), chunks.clone());
     let client = Client {
         stdin,
-        stdout: wanted.stdout.then(|| output(STDOUT)),
-        stderr: wanted.stderr.then(|| output(STDERR)),
+        stdout: requested.stdout.then(|| output(STDOUT)),
+        stderr: requested.stderr.then(|| output(STDERR)),
         error: output(ERROR),
         _streams: Vec::new(),
     };
-    drop(pieces);
+    drop(chunks);
     let session = async move {
         // Tells the client that it is connected, as others' servers do.
         let first = client.stdout.as_ref().or(client.stderr.as_ref()).unwrap_or(&client.error);
@@ -112,40 +112,45 @@ pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
             return;
         }
         if version == KUBECTL_VERSION {
-            sleep(HEAD_START).await;
+            sleep(OUTPUT_DELAY).await;
         }
-        join(client, version, wanted, target).await;
+        run_session(client, version, requested, target).await;
     };
-    until_both_end(session, websocket::relay_channels(io, base64, inputs, queued)).await;
+    drive_session(session, websocket::relay_channels(io, base64, inputs, queued)).await;
 }
 
 /// Runs a session and the connection that carries it. A client that hangs up ends the session; what
 /// a session has said still reaches the client.
-pub(super) async fn until_both_end<E: std::error::Error>(
+pub(super) async fn drive_session<E: std::error::Error>(
     session: impl Future<Output = ()>,
     connection: impl Future<Output = Result<(), E>>,
 ) {
     let mut connection = pin!(connection);
     let mut session = Box::pin(session);
-    let carried = tokio::select! {
-        carried = &mut connection => carried,
+    let result = tokio::select! {
+        result = &mut connection => result,
         () = &mut session => {
             drop(session);
             connection.await
         }
     };
-    if let Err(error) = carried {
+    if let Err(error) = result {
         tracing::debug!(%error, "a client's stream broke off");
     }
 }
 
 /// Waits for the streams that a SPDY client opens, each named by a header.
 /// A program must not start before the last: if it ended at once, the client would wait in vain to open the rest.
-async fn gather(streams: &mut spdy::Streams, version: u8, wanted: RequestedStreams) -> Option<Client> {
+async fn accept_streams(
+    streams: &mut spdy::Streams,
+    version: u8,
+    requested: RequestedStreams,
+) -> Option<Client> {
     let (mut stdin, mut stdout, mut stderr, mut error) = (None, None, None, None);
     let mut all = Vec::new();
-    let expected = 1 + [wanted.stdin, wanted.stdout, wanted.stderr].into_iter().filter(|is| *is).count();
-    let mut awaits_resize = wanted.tty && version >= RESIZE_VERSION;
+    let expected =
+        1 + [requested.stdin, requested.stdout, requested.stderr].into_iter().filter(|is| *is).count();
+    let mut awaits_resize = requested.tty && version >= RESIZE_VERSION;
     while all.len() < expected || awaits_resize {
         let stream = streams.next().await?;
         match stream.header("streamtype") {
@@ -164,104 +169,104 @@ async fn gather(streams: &mut spdy::Streams, version: u8, wanted: RequestedStrea
     Some(Client { stdin, stdout, stderr, error: error?, _streams: all })
 }
 
-async fn join(client: Client, version: u8, wanted: RequestedStreams, target: Target) {
+async fn run_session(client: Client, version: u8, requested: RequestedStreams, target: Target) {
     let outcome = match target {
-        Target::Exec { workload, command } => execute(&client, wanted, &workload, command).await,
-        Target::Attach { workload, stdin_once, seen: Ok(seen) } => {
-            attach(&client, &workload, stdin_once, seen).await
+        Target::Exec { workload, command } => execute(&client, requested, &workload, command).await,
+        Target::Attach { workload, stdin_once, attachment: Ok(attachment) } => {
+            attach(&client, &workload, stdin_once, attachment).await
         }
-        Target::Attach { seen: Err(why), .. } => Err(why.to_owned()),
+        Target::Attach { attachment: Err(reason), .. } => Err(reason.to_owned()),
         Target::Gone => Err("the container has ended".to_owned()),
     };
     for output in [&client.stdout, &client.stderr].into_iter().flatten() {
         output.finish("").await;
     }
-    client.error.finish(told(version, &outcome)).await;
+    client.error.finish(outcome_message(version, &outcome)).await;
 }
 
 async fn execute(
     client: &Client,
-    wanted: RequestedStreams,
+    requested: RequestedStreams,
     workload: &Arc<Workload>,
     command: Command,
 ) -> Result<Exit, String> {
     let mut process =
-        workload.execute(command, wanted.stdin, wanted.tty).map_err(|error| error.to_string())?;
+        workload.execute(command, requested.stdin, requested.tty).map_err(|error| error.to_string())?;
     let (stdin, stdout, stderr) = (process.stdin.clone(), process.stdout.clone(), process.stderr.clone());
     let signals = process.signals.clone();
-    let typing = async {
-        type_in(client, stdin.as_ref(), wanted.tty, &signals).await;
+    let input = async {
+        copy_input(client, stdin.as_ref(), requested.tty, &signals).await;
         if let Some(stdin) = &stdin {
             stdin.finish();
         }
     };
     // With a terminal, both are one pipe, which one of them reads.
-    let showing = async {
+    let output = async {
         let errors = async {
-            if !wanted.tty {
-                show(&stderr, client.stderr.as_ref(), false).await
+            if !requested.tty {
+                copy_output(&stderr, client.stderr.as_ref(), false).await
             }
         };
-        tokio::join!(show(&stdout, client.stdout.as_ref(), wanted.tty), errors, process.exit()).2
+        tokio::join!(copy_output(&stdout, client.stdout.as_ref(), requested.tty), errors, process.wait()).2
     };
-    Ok(while_typing(typing, showing).await)
+    Ok(until_output_ends(input, output).await)
 }
 
 async fn attach(
     client: &Client,
     workload: &Arc<Workload>,
     stdin_once: bool,
-    seen: Attached,
+    attachment: Attachment,
 ) -> Result<Exit, String> {
     let console = workload.console();
-    let _once = console.stdin().filter(|_| stdin_once && client.stdin.is_some()).cloned().map(Once);
-    let typing = async {
-        let is_over = type_in(client, console.stdin(), console.tty(), workload.signals()).await;
+    let _once = console.stdin().filter(|_| stdin_once && client.stdin.is_some()).cloned().map(StdinOnceGuard);
+    let input = async {
+        let is_eof = copy_input(client, console.stdin(), console.tty(), workload.signals()).await;
         // An input for one client alone ends with it; any other waits for the next, and this one leaves.
         match console.stdin() {
             Some(stdin) if stdin_once && client.stdin.is_some() => stdin.finish(),
-            Some(_) if is_over => return,
+            Some(_) if is_eof => return,
             _ => {}
         }
         std::future::pending().await
     };
-    let showing = async {
+    let output = async {
         tokio::join!(
-            show(&seen.stdout, client.stdout.as_ref(), console.tty()),
-            show(&seen.stderr, client.stderr.as_ref(), false),
+            copy_output(&attachment.stdout, client.stdout.as_ref(), console.tty()),
+            copy_output(&attachment.stderr, client.stderr.as_ref(), false),
         );
     };
     tokio::select! {
-        () = showing => {}
-        () = typing => {}
+        () = output => {}
+        () = input => {}
     }
     // How the program ended is in its pod's status.
     Ok(Exit::with_code(0))
 }
 
 /// Ends an input that only one client may have.
-struct Once(Pipe);
+struct StdinOnceGuard(Pipe);
 
-impl Drop for Once {
+impl Drop for StdinOnceGuard {
     fn drop(&mut self) {
         self.0.finish();
     }
 }
 
 /// Input goes on as long as there is somebody to read it, and no longer.
-async fn while_typing<T>(typing: impl Future<Output = ()>, showing: impl Future<Output = T>) -> T {
-    let typing = async {
-        typing.await;
+async fn until_output_ends<T>(input: impl Future<Output = ()>, output: impl Future<Output = T>) -> T {
+    let input = async {
+        input.await;
         std::future::pending::<Infallible>().await
     };
     tokio::select! {
-        shown = showing => shown,
-        never = typing => match never {},
+        result = output => result,
+        never = input => match never {},
     }
 }
 
 /// Hands the client's input to a program, through a terminal if there is one; whether all of it was taken.
-async fn type_in(client: &Client, program: Option<&Pipe>, tty: bool, signals: &Signals) -> bool {
+async fn copy_input(client: &Client, program: Option<&Pipe>, tty: bool, signals: &Signals) -> bool {
     let (Some(client_input), Some(program)) = (&client.stdin, program) else { return false };
     let mut terminal = Terminal::default();
     while let Some(bytes) = client_input.recv(PIPE_BYTES).await {
@@ -271,25 +276,25 @@ async fn type_in(client: &Client, program: Option<&Pipe>, tty: bool, signals: &S
             }
             continue;
         }
-        let typed = terminal.typed(&bytes);
+        let typed = terminal.process_input(&bytes);
         if let Some(screen) = client.stdout.as_ref().filter(|_| !typed.echo.is_empty()) {
             let _ = screen.send(typed.echo.into()).await;
         }
-        if typed.interrupts {
+        if typed.is_interrupt {
             signals.interrupt_foreground();
         }
         if !typed.input.is_empty() && program.send(typed.input.into()).await.is_err() {
             return false;
         }
-        if typed.ends {
-            program.pause();
+        if typed.is_eof {
+            program.push_eof();
         }
     }
     true
 }
 
 /// Shows what a program writes, to its end. What nobody wants to see is thrown away.
-async fn show(program: &Pipe, client: Option<&Output>, tty: bool) {
+async fn copy_output(program: &Pipe, client: Option<&Output>, tty: bool) {
     while let Some(bytes) = program.recv(PIPE_BYTES).await {
         let Some(client) = client else { continue };
         let bytes = if tty { process_output(&bytes).into() } else { bytes };
@@ -300,18 +305,18 @@ async fn show(program: &Pipe, client: Option<&Output>, tty: bool) {
 }
 
 /// What the error channel says at the end.
-fn told(version: u8, outcome: &Result<Exit, String>) -> String {
+fn outcome_message(version: u8, outcome: &Result<Exit, String>) -> String {
     match outcome {
         Ok(exit) if version >= STATUS_VERSION => status(exit.code).to_string(),
         Ok(exit) if exit.code == 0 => String::new(),
         Ok(exit) => format!("command terminated with non-zero exit code: exit status {}", exit.code),
-        Err(why) if version >= STATUS_VERSION => json!({
+        Err(reason) if version >= STATUS_VERSION => json!({
             "metadata": {}, "status": "Failure", "reason": "InternalError", "code": 500,
-            "message": format!("Internal error occurred: {why}"),
-            "details": {"causes": [{"message": why}]},
+            "message": format!("Internal error occurred: {reason}"),
+            "details": {"causes": [{"message": reason}]},
         })
         .to_string(),
-        Err(why) => why.clone(),
+        Err(reason) => reason.clone(),
     }
 }
 
@@ -343,8 +348,8 @@ mod tests {
             for (id, name) in (1..).step_by(2).zip(opened) {
                 client.open(id, &[("streamtype", name)]).await;
             }
-            let wanted = RequestedStreams { stdout: true, tty, ..Default::default() };
-            let gathered = timeout(STREAMS_TIMEOUT, gather(&mut streams, version, wanted)).await;
+            let requested = RequestedStreams { stdout: true, tty, ..Default::default() };
+            let gathered = timeout(STREAMS_TIMEOUT, accept_streams(&mut streams, version, requested)).await;
             assert_eq!(matches!(gathered, Ok(Some(_))), is_complete, "{version} {tty} {opened:?}");
         }
     }
@@ -352,9 +357,9 @@ mod tests {
     #[test]
     fn the_outcome_by_version() {
         let (good, bad) = (Ok(Exit::with_code(0)), Ok(Exit::with_code(3)));
-        assert_eq!(told(1, &good), "");
-        assert_eq!(told(3, &bad), "command terminated with non-zero exit code: exit status 3");
-        let told = |outcome| serde_json::from_str::<Value>(&told(5, outcome)).unwrap();
+        assert_eq!(outcome_message(1, &good), "");
+        assert_eq!(outcome_message(3, &bad), "command terminated with non-zero exit code: exit status 3");
+        let told = |outcome| serde_json::from_str::<Value>(&outcome_message(5, outcome)).unwrap();
         assert_eq!(told(&good)["status"], "Success");
         assert_eq!(told(&bad)["details"]["causes"][0], json!({"reason": "ExitCode", "message": "3"}));
         assert_eq!(told(&Err("no".into()))["message"], "Internal error occurred: no");

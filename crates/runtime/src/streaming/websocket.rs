@@ -23,7 +23,7 @@ use crate::stdio::Pipe;
 /// Largest message that a client may send, in bytes, as other servers of this protocol have it.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Ends a channel in v5.
-const END: u8 = 255;
+const CLOSE_CHANNEL: u8 = 255;
 /// Bytes of a tunnelled connection that are on their way in each direction.
 const TUNNEL_BYTES: usize = 64 << 10;
 
@@ -40,13 +40,13 @@ pub(super) async fn relay_channels<T: AsyncRead + AsyncWrite + Unpin>(
     io: T,
     base64: bool,
     inputs: HashMap<u8, Pipe>,
-    pieces: mpsc::Receiver<ChannelChunk>,
+    chunks: mpsc::Receiver<ChannelChunk>,
 ) -> Result<(), Error> {
     let (to, from) = open(io).await.split();
     let mut reading = pin!(read(from, base64, &inputs));
     tokio::select! {
         read = &mut reading => return read,
-        written = write(to, base64, pieces) => written?,
+        written = write(to, base64, chunks) => written?,
     }
     tokio::time::timeout(LINGER_MAX, reading).await.unwrap_or(Ok(()))
 }
@@ -64,8 +64,8 @@ async fn read<T: AsyncRead + AsyncWrite + Unpin>(
             Some(Ok(_)) => continue,
             Some(Err(error)) => break Err(error),
         };
-        match split(&message, base64) {
-            Some((END, channel)) if !base64 => {
+        match decode_message(&message, base64) {
+            Some((CLOSE_CHANNEL, channel)) if !base64 => {
                 if let Some(input) = channel.first().and_then(|channel| inputs.get(channel)) {
                     input.finish();
                 }
@@ -83,7 +83,7 @@ async fn read<T: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// The channel of a message, and what is in it.
-fn split(message: &Bytes, base64: bool) -> Option<(u8, Bytes)> {
+fn decode_message(message: &Bytes, base64: bool) -> Option<(u8, Bytes)> {
     let first = *message.first()?;
     let rest = message.slice(1..);
     match base64 {
@@ -95,25 +95,25 @@ fn split(message: &Bytes, base64: bool) -> Option<(u8, Bytes)> {
 async fn write<T: AsyncRead + AsyncWrite + Unpin>(
     mut to: SplitSink<WebSocketStream<T>, Message>,
     base64: bool,
-    mut pieces: mpsc::Receiver<ChannelChunk>,
+    mut chunks: mpsc::Receiver<ChannelChunk>,
 ) -> Result<(), Error> {
-    while let Some(ChannelChunk { channel, bytes, is_last }) = pieces.recv().await {
+    while let Some(ChannelChunk { channel, bytes, is_last }) = chunks.recv().await {
         // That a channel ends cannot be told to a client, and needs not: the connection does.
         if is_last && bytes.is_empty() {
             continue;
         }
         let Ok(channel) = u8::try_from(channel) else { continue };
-        to.send(message(channel, &bytes, base64)).await?;
+        to.send(encode_message(channel, &bytes, base64)).await?;
     }
-    to.send(goodbye()).await
+    to.send(normal_close()).await
 }
 
 /// Clients take an end without this code for a broken connection.
-fn goodbye() -> Message {
+fn normal_close() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: Utf8Bytes::default() }))
 }
 
-fn message(channel: u8, content: &[u8], base64: bool) -> Message {
+fn encode_message(channel: u8, content: &[u8], base64: bool) -> Message {
     if base64 {
         return Message::text(format!("{channel}{}", STANDARD.encode(content)));
     }
@@ -128,9 +128,9 @@ pub(super) fn tunnel<T: AsyncRead + AsyncWrite + Unpin + Send>(
     io: T,
 ) -> (DuplexStream, impl Future<Output = Result<(), Error>> + Send) {
     let (near, far) = tokio::io::duplex(TUNNEL_BYTES);
-    let work = async move {
+    let driver = async move {
         let (mut to, mut from) = open(io).await.split();
-        let (mut answers, mut requests) = tokio::io::split(far);
+        let (mut responses, mut requests) = tokio::io::split(far);
         let reading = async {
             while let Some(message) = from.next().await {
                 match message? {
@@ -144,11 +144,11 @@ pub(super) fn tunnel<T: AsyncRead + AsyncWrite + Unpin + Send>(
         };
         let writing = async {
             let mut buffer = BytesMut::with_capacity(TUNNEL_BYTES);
-            while answers.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
+            while responses.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
                 to.send(Message::Binary(buffer.split().freeze())).await?;
                 buffer.reserve(TUNNEL_BYTES);
             }
-            to.send(goodbye()).await
+            to.send(normal_close()).await
         };
         let mut reading = pin!(reading);
         tokio::select! {
@@ -157,7 +157,7 @@ pub(super) fn tunnel<T: AsyncRead + AsyncWrite + Unpin + Send>(
         }
         tokio::time::timeout(LINGER_MAX, reading).await.unwrap_or(Ok(()))
     };
-    (near, work)
+    (near, driver)
 }
 
 #[cfg(test)]
@@ -166,31 +166,31 @@ mod tests {
 
     #[test]
     fn messages_name_their_channel() {
-        assert_eq!(message(1, b"hi", false), Message::binary(vec![1, b'h', b'i']));
-        assert_eq!(message(1, b"hi", true), Message::text("1aGk="));
-        assert_eq!(split(&b"\x00in"[..].into(), false), Some((0, "in".into())));
-        assert_eq!(split(&b"0aW4="[..].into(), true), Some((0, "in".into())));
+        assert_eq!(encode_message(1, b"hi", false), Message::binary(vec![1, b'h', b'i']));
+        assert_eq!(encode_message(1, b"hi", true), Message::text("1aGk="));
+        assert_eq!(decode_message(&b"\x00in"[..].into(), false), Some((0, "in".into())));
+        assert_eq!(decode_message(&b"0aW4="[..].into(), true), Some((0, "in".into())));
         for broken in ["", "xaW4=", "0?"] {
-            assert_eq!(split(&broken.into(), true), None, "{broken}");
+            assert_eq!(decode_message(&broken.into(), true), None, "{broken}");
         }
     }
 
     #[tokio::test]
     async fn channels_in_both_directions() {
         let (near, far) = tokio::io::duplex(1024);
-        let (stdin, (pieces, queued)) = (Pipe::default(), super::super::channel::queue());
+        let (stdin, (chunks, queued)) = (Pipe::default(), super::super::channel::queue());
         let carried = tokio::spawn({
             let inputs = HashMap::from([(0, stdin.clone())]);
             async move { relay_channels(far, false, inputs, queued).await }
         });
         let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
-        client.send(message(0, b"typed", false)).await.unwrap();
-        client.send(message(9, b"nobody's", false)).await.unwrap();
-        client.send(message(END, &[0], false)).await.unwrap();
+        client.send(encode_message(0, b"typed", false)).await.unwrap();
+        client.send(encode_message(9, b"nobody's", false)).await.unwrap();
+        client.send(encode_message(CLOSE_CHANNEL, &[0], false)).await.unwrap();
         assert_eq!([stdin.recv(99).await, stdin.recv(99).await], [Some("typed".into()), None]);
-        pieces.send(ChannelChunk { channel: 1, bytes: "said".into(), is_last: true }).await.unwrap();
-        drop(pieces);
-        assert_eq!(client.next().await.unwrap().unwrap(), message(1, b"said", false));
+        chunks.send(ChannelChunk { channel: 1, bytes: "said".into(), is_last: true }).await.unwrap();
+        drop(chunks);
+        assert_eq!(client.next().await.unwrap().unwrap(), encode_message(1, b"said", false));
         assert!(matches!(client.next().await.unwrap().unwrap(), Message::Close(_)));
         assert!(client.next().await.is_none());
         carried.await.unwrap().unwrap();

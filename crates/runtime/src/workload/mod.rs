@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use coracle_images::Image;
-use coracle_network::{Bound, Listener, PodNet};
+use coracle_network::{BoundSocket, Listener, PodNet};
 use tokio_util::sync::CancellationToken;
 use wasmtime::Store;
 use wasmtime_wasi::{WasiCtx, WasiCtxBuilder};
@@ -19,15 +19,15 @@ use wasmtime_wasi_http::p2::bindings::ProxyPre;
 
 use crate::account::Account;
 use crate::exit::{Exit, KILLED, TERMINATED};
-use crate::files::Root;
+use crate::files::ContainerFs;
 use crate::guest::{Capabilities, Guest};
 use crate::host::Host;
-use crate::http::Trust;
+use crate::http::TrustStore;
 use crate::log::Source;
-use crate::process::{MAIN, Process, Processes, Signals};
+use crate::process::{MAIN_PID, Process, ProcessTable, Signals};
 use crate::program::{Command, Program};
 use crate::spawn::Spawner;
-use crate::spec::{Entry, GuestSpec};
+use crate::spec::{EntryPoint, GuestSpec};
 use crate::stdio::{Console, Sink, Stdin, Stdio};
 use server::{Server, ServerExit};
 
@@ -41,14 +41,14 @@ pub(crate) struct Workload {
     image: Image,
     program: Arc<Program>,
     spec: GuestSpec,
-    files: Root,
-    trust: Arc<Trust>,
+    files: ContainerFs,
+    trust: Arc<TrustStore>,
     config: Arc<WasiConfigVariables>,
     net: PodNet,
     console: Arc<Console>,
     /// The container's own program.
     process: Arc<Process>,
-    processes: Processes,
+    processes: ProcessTable,
     /// Cancelled when the container's own program has ended.
     ended: CancellationToken,
 }
@@ -66,7 +66,7 @@ pub(crate) struct InstanceTemplate {
     pub(crate) image: Image,
     pub(crate) program: Arc<Program>,
     pub(crate) spec: GuestSpec,
-    pub(crate) files: Root,
+    pub(crate) files: ContainerFs,
     pub(crate) net: PodNet,
     pub(crate) account: Arc<Account>,
     pub(crate) signals: Signals,
@@ -79,11 +79,11 @@ pub(crate) enum Sockets {
     /// Where a component is served.
     Http(Listener),
     /// What a module accepts connections at, if it wants to.
-    Module(Vec<Bound>),
+    Module(Vec<BoundSocket>),
 }
 
 /// How one program is called.
-pub(crate) struct Call<'a> {
+pub(crate) struct Invocation<'a> {
     pub(crate) program: &'a Program,
     pub(crate) args: &'a [String],
     pub(crate) variables: &'a [(String, String)],
@@ -100,19 +100,19 @@ impl Workload {
             tracing::debug!(%error, "the container does not see its limits");
         }
         let traffic = Arc::clone(account.traffic());
-        let process = Process::new(MAIN, 0, spec.args.clone(), signals, account);
+        let process = Process::new(MAIN_PID, 0, spec.args.clone(), signals, account);
         Self {
             host,
             images,
             image,
             program,
-            trust: Trust::new(Some(files.clone()), &spec.env),
+            trust: TrustStore::new(Some(files.clone()), &spec.env),
             config: Arc::new(spec.env.iter().cloned().collect()),
             spec,
             files,
             net: net.counted(traffic),
             console: Arc::new(console),
-            processes: Processes::new(Arc::clone(&process)),
+            processes: ProcessTable::new(Arc::clone(&process)),
             process,
             ended: CancellationToken::new(),
         }
@@ -138,7 +138,7 @@ impl Workload {
         &self.spec
     }
 
-    pub(crate) fn files(&self) -> &Root {
+    pub(crate) fn files(&self) -> &ContainerFs {
         &self.files
     }
 
@@ -155,7 +155,7 @@ impl Workload {
         &self.process
     }
 
-    pub(crate) fn processes(&self) -> &Processes {
+    pub(crate) fn processes(&self) -> &ProcessTable {
         &self.processes
     }
 
@@ -184,40 +184,40 @@ impl Workload {
     }
 
     /// How the container's own program is called.
-    fn main<'a>(&'a self, stdio: &'a Stdio) -> Call<'a> {
+    fn main_invocation<'a>(&'a self, stdio: &'a Stdio) -> Invocation<'a> {
         let GuestSpec { args, env, working_dir, .. } = &self.spec;
         let (program, process) = (&*self.program, &self.process);
-        Call { program, args, variables: env, working_dir: working_dir.as_deref(), stdio, process }
+        Invocation { program, args, variables: env, working_dir: working_dir.as_deref(), stdio, process }
     }
 
     /// A store for a new instance of the container's own program.
-    pub(crate) fn store(self: &Arc<Self>) -> Store<Guest> {
+    pub(crate) fn new_store(self: &Arc<Self>) -> Store<Guest> {
         let stdio = self.stdio();
-        self.store_for(&self.main(&stdio))
+        self.store_for(&self.main_invocation(&stdio))
     }
 
-    fn store_for(self: &Arc<Self>, call: &Call<'_>) -> Store<Guest> {
+    fn store_for(self: &Arc<Self>, call: &Invocation<'_>) -> Store<Guest> {
         let process = Arc::clone(call.process);
         let spawner = Spawner {
             container: Arc::clone(self) as _,
             process: Arc::clone(&process),
             stdio: call.stdio.clone(),
         };
-        let reach = Capabilities {
+        let capabilities = Capabilities {
             files: Some(self.files.clone()),
             net: self.net.clone(),
-            trust: self.trust.within(call.variables),
+            trust: self.trust.for_env(call.variables),
             config: Arc::clone(&self.config),
             process,
             spawner: Some(spawner),
         };
-        Guest::store(self.host.engine(), wasi(call), reach)
+        Guest::new_store(self.host.engine(), wasi_context(call), capabilities)
     }
 
     /// The component, if the container answers requests with it.
-    fn served(&self) -> Option<&ProxyPre<Guest>> {
-        let runs = self.spec.entry == Some(Entry::Command) && self.program.command.is_some();
-        self.program.http.as_ref().filter(|_| !runs)
+    fn http_component(&self) -> Option<&ProxyPre<Guest>> {
+        let runs_command = self.spec.entry == Some(EntryPoint::Command) && self.program.command.is_some();
+        self.program.http.as_ref().filter(|_| !runs_command)
     }
 
     /// What a program listens on, opened before the container counts as started.
@@ -225,10 +225,10 @@ impl Workload {
     /// # Errors
     /// When a port is taken within the pod.
     pub(crate) fn open_sockets(&self) -> Result<Sockets, coracle_network::Error> {
-        if self.served().is_some() {
+        if self.http_component().is_some() {
             return Ok(Sockets::Http(self.net.listen(None, self.spec.port)?));
         }
-        if !self.program.command.as_ref().is_some_and(Command::accepts) {
+        if !self.program.command.as_ref().is_some_and(Command::accepts_connections) {
             return Ok(Sockets::None);
         }
         let bind = |port: &u16| self.net.bind(IpAddr::V4(Ipv4Addr::UNSPECIFIED), *port);
@@ -239,7 +239,7 @@ impl Workload {
     pub(crate) async fn run(self: Arc<Self>, sockets: Sockets) -> Exit {
         let _ended = self.ended.clone().drop_guard();
         let signals = self.process.signals.clone();
-        let exit = match (self.served(), sockets) {
+        let exit = match (self.http_component(), sockets) {
             (Some(component), Sockets::Http(listener)) => {
                 let server = Server::new(Arc::clone(&self), component.clone());
                 let serving = server.run(listener, signals.terminate);
@@ -253,7 +253,7 @@ impl Workload {
             (_, sockets) => {
                 let sockets = if let Sockets::Module(sockets) = sockets { sockets } else { Vec::new() };
                 let stdio = self.stdio();
-                let main = self.main(&stdio);
+                let main = self.main_invocation(&stdio);
                 tokio::select! {
                     biased;
                     exit = signals.received() => exit,
@@ -266,26 +266,30 @@ impl Workload {
     }
 
     /// Runs a command to its end, among the container's files, in its network and within its limits.
-    pub(crate) async fn run_command(self: &Arc<Self>, call: &Call<'_>, sockets: Vec<Bound>) -> Exit {
+    pub(crate) async fn run_command(
+        self: &Arc<Self>,
+        call: &Invocation<'_>,
+        sockets: Vec<BoundSocket>,
+    ) -> Exit {
         let cpu = self.account().cpu();
-        cpu.run(self.host.processors(), &call.process.cpu, self.call(call, sockets)).await
+        cpu.run(self.host.scheduler(), &call.process.cpu, self.invoke(call, sockets)).await
     }
 
-    async fn call(self: &Arc<Self>, call: &Call<'_>, sockets: Vec<Bound>) -> Exit {
+    async fn invoke(self: &Arc<Self>, call: &Invocation<'_>, sockets: Vec<BoundSocket>) -> Exit {
         let Some(command) = &call.program.command else {
-            return Exit::of_command(Err(wasmtime::Error::msg("not a command")));
+            return Exit::from_result(Err(wasmtime::Error::msg("not a command")));
         };
         let mut store = self.store_for(call);
         let result = command.run(&mut store, sockets).await;
-        let exit = Exit::of_command(result);
+        let exit = Exit::from_result(result);
         let account = self.account();
         let was_denied = exit.code != 0 && store.data().memory().denied();
         if was_denied {
             account.count_oom_kill();
         }
         // A shell ends with the exit code of its last command.
-        let passes_it_on = exit.code == KILLED && call.process.child_oom_killed.load(Ordering::Relaxed);
-        if !was_denied && !passes_it_on {
+        let is_child_oom = exit.code == KILLED && call.process.child_oom_killed.load(Ordering::Relaxed);
+        if !was_denied && !is_child_oom {
             return exit;
         }
         if let Some(parent) = self.processes.get(call.process.parent) {
@@ -295,7 +299,7 @@ impl Workload {
     }
 }
 
-fn wasi(call: &Call<'_>) -> WasiCtx {
+fn wasi_context(call: &Invocation<'_>) -> WasiCtx {
     let mut wasi = WasiCtxBuilder::new();
     wasi.args(call.args).envs(call.variables).max_random_size(RANDOM_BYTES_MAX);
     if call.stdio.tty && !call.variables.iter().any(|(name, _)| name == "TERM") {

@@ -28,7 +28,7 @@ use wasmtime_wasi_http::p2::bindings::http::types::{ErrorCode, Scheme};
 use wasmtime_wasi_http::{Error, WasiHttpView};
 
 use super::Workload;
-use super::instances::{IDLE_MAX, Idle, Instance};
+use super::instances::{IDLE_TIMEOUT, IdlePool, Instance};
 use crate::guest::Guest;
 use crate::spec::HttpSettings;
 
@@ -36,7 +36,7 @@ use crate::spec::HttpSettings;
 const CONNECTIONS_MAX: usize = 1024;
 /// How long a connection may wait for the head of its next request. Proxies keep idle connections for 60
 /// to 90 seconds: if we closed one first, a request could be on its way, and be lost.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(100);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(100);
 /// Streams of one HTTP/2 connection at a time.
 const STREAMS_MAX: u32 = 128;
 
@@ -68,9 +68,9 @@ struct Inner {
     connections: Arc<Semaphore>,
     settings: HttpSettings,
     /// Places of requests, those that wait for their turn among them.
-    places: Arc<Semaphore>,
-    requests: Arc<Semaphore>,
-    idle: Idle,
+    admitted: Arc<Semaphore>,
+    running: Arc<Semaphore>,
+    idle: IdlePool,
     /// Connections and guests that have not ended.
     tasks: TaskTracker,
     /// Ends guests at once.
@@ -87,9 +87,9 @@ impl Server {
                 component,
                 connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
                 settings,
-                places: Arc::new(Semaphore::new((settings.concurrency + settings.backlog) as usize)),
-                requests: Arc::new(Semaphore::new(settings.concurrency as usize)),
-                idle: Idle::default(),
+                admitted: Arc::new(Semaphore::new((settings.concurrency + settings.backlog) as usize)),
+                running: Arc::new(Semaphore::new(settings.concurrency as usize)),
+                idle: IdlePool::default(),
                 tasks: TaskTracker::new(),
                 kill: CancellationToken::new(),
                 out_of_memory: CancellationToken::new(),
@@ -102,7 +102,7 @@ impl Server {
     pub(super) async fn run(self, mut listener: Listener, stop: CancellationToken) -> ServerExit {
         let inner = &self.inner;
         let _kill = inner.kill.clone().drop_guard();
-        let ended = loop {
+        let outcome = loop {
             let accepted = tokio::select! {
                 () = stop.cancelled() => break ServerExit::Drained,
                 () = inner.out_of_memory.cancelled() => break ServerExit::OutOfMemory,
@@ -114,29 +114,29 @@ impl Server {
             let (server, stop) = (self.clone(), stop.clone());
             let kill = inner.kill.clone();
             inner.tasks.spawn(async move {
-                kill.run_until_cancelled(server.connection(stream, stop)).await;
+                kill.run_until_cancelled(server.serve_connection(stream, stop)).await;
                 drop(permit);
             });
         };
         drop(listener);
-        if ended != ServerExit::Drained {
+        if outcome != ServerExit::Drained {
             inner.kill.cancel();
         }
         inner.tasks.close();
         tokio::select! {
-            () = inner.tasks.wait() => ended,
+            () = inner.tasks.wait() => outcome,
             () = inner.out_of_memory.cancelled() => ServerExit::OutOfMemory,
         }
     }
 
-    async fn connection(&self, stream: Stream, stop: CancellationToken) {
+    async fn serve_connection(&self, stream: Stream, stop: CancellationToken) {
         let server = self.clone();
         let service = service_fn(move |request| {
             let server = server.clone();
-            async move { Ok::<_, Infallible>(server.answer(request).await) }
+            async move { Ok::<_, Infallible>(server.respond(request).await) }
         });
         let mut http = auto::Builder::new(TokioExecutor::new());
-        http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+        http.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
         http.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
         let connection = http.serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
@@ -152,65 +152,72 @@ impl Server {
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
-        let begun = Instant::now();
+    async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
+        let started_at = Instant::now();
         // hyper holds a body back from clients of HTTP/1 by itself, but not from those of HTTP/2.
         let wants_no_body = request.method() == Method::HEAD && request.version() == Version::HTTP_2;
-        let answered = self.request(request).await;
+        let result = self.dispatch(request).await;
         let requests = self.inner.workload.account().requests();
-        requests.count(begun.elapsed());
-        match answered {
+        requests.record(started_at.elapsed());
+        match result {
             Ok(response) if wants_no_body => {
                 response.map(|_| StreamBody::new(stream::empty()).boxed_unsync())
             }
             Ok(response) => response,
-            Err(Refusal::Guest(failure)) => failure.response(),
-            Err(Refusal::Runtime(status, message)) => {
+            Err(RequestError::Guest(failure)) => failure.response(),
+            Err(RequestError::Runtime(status, message)) => {
                 requests.count_failure();
-                plain(status, message)
+                text_response(status, message)
             }
         }
     }
 
-    async fn request(&self, request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
+    async fn dispatch(&self, request: Request<Incoming>) -> Result<Response<Body>, RequestError> {
         let inner = Arc::clone(&self.inner);
         if request.uri().authority().is_none() && !request.headers().contains_key(header::HOST) {
-            return Err(Refusal::Runtime(StatusCode::BAD_REQUEST, "the request names no host\n"));
+            return Err(RequestError::Runtime(StatusCode::BAD_REQUEST, "the request names no host\n"));
         }
-        let place = Arc::clone(&inner.places).try_acquire_owned();
-        let place = place.map_err(|_| Refusal::Runtime(StatusCode::SERVICE_UNAVAILABLE, OVERLOADED))?;
-        let permit = Arc::clone(&inner.requests).acquire_owned().await;
+        let admission = Arc::clone(&inner.admitted).try_acquire_owned();
+        let admission =
+            admission.map_err(|_| RequestError::Runtime(StatusCode::SERVICE_UNAVAILABLE, OVERLOADED))?;
+        let permit = Arc::clone(&inner.running).acquire_owned().await;
         let (sender, receiver) = oneshot::channel();
         // A client that goes away before there is an answer takes its guest with it.
         let abandoned = inner.kill.child_token();
-        let waiting = abandoned.clone().drop_guard();
+        let cancel_guard = abandoned.clone().drop_guard();
         let guest = inner.tasks.spawn({
             let inner = Arc::clone(&inner);
             async move {
                 let handled = abandoned.run_until_cancelled(inner.handle(request, sender)).await;
-                drop((place, permit));
+                drop((admission, permit));
                 handled
             }
         });
         match receiver.await {
             Ok(Ok(response)) => {
-                waiting.disarm();
+                cancel_guard.disarm();
                 Ok(response)
             }
             Ok(Err(code)) => {
                 tracing::debug!(?code, "the guest answered with an error");
-                Err(Refusal::Runtime(StatusCode::BAD_GATEWAY, "the application answered with an error\n"))
+                Err(RequestError::Runtime(
+                    StatusCode::BAD_GATEWAY,
+                    "the application answered with an error\n",
+                ))
             }
             Err(_) => Err(match guest.await {
-                Ok(Some(Err(failure))) => Refusal::Guest(failure),
-                _ => Refusal::Runtime(StatusCode::INTERNAL_SERVER_ERROR, "the application gave no answer\n"),
+                Ok(Some(Err(failure))) => RequestError::Guest(failure),
+                _ => RequestError::Runtime(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    "the application gave no answer\n",
+                ),
             }),
         }
     }
 }
 
 /// Why a request has no answer from its guest.
-enum Refusal {
+enum RequestError {
     /// The guest failed, which has been counted.
     Guest(Failure),
     /// The runtime, or the guest in words of the host's.
@@ -228,11 +235,12 @@ enum Failure {
 impl Failure {
     fn response(self) -> Response<Body> {
         match self {
-            Self::Trapped => plain(StatusCode::INTERNAL_SERVER_ERROR, "the application failed\n"),
-            Self::OutOfMemory => {
-                plain(StatusCode::SERVICE_UNAVAILABLE, "the request needs more memory than there is\n")
-            }
-            Self::TimedOut => plain(StatusCode::GATEWAY_TIMEOUT, "the application took too long\n"),
+            Self::Trapped => text_response(StatusCode::INTERNAL_SERVER_ERROR, "the application failed\n"),
+            Self::OutOfMemory => text_response(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the request needs more memory than there is\n",
+            ),
+            Self::TimedOut => text_response(StatusCode::GATEWAY_TIMEOUT, "the application took too long\n"),
         }
     }
 }
@@ -246,24 +254,25 @@ impl Inner {
         request: Request<Incoming>,
         sender: ResponseSender,
     ) -> Result<(), Failure> {
-        let run = Box::pin(self.instance(request, sender));
+        let run = Box::pin(self.call_handler(request, sender));
         let account = self.workload.account();
-        let run = account.cpu().run(self.workload.host().processors(), &self.workload.process().cpu, run);
-        let ended = match self.settings.timeout {
+        let run = account.cpu().run(self.workload.host().scheduler(), &self.workload.process().cpu, run);
+        let outcome = match self.settings.timeout {
             None => run.await,
-            Some(limit) => {
-                let late = |_| Err((Failure::TimedOut, format!("it took more than {} s", limit.as_secs())));
-                tokio::time::timeout(limit, run).await.unwrap_or_else(late)
+            Some(timeout) => {
+                let timed_out =
+                    |_| Err((Failure::TimedOut, format!("it took more than {} s", timeout.as_secs())));
+                tokio::time::timeout(timeout, run).await.unwrap_or_else(timed_out)
             }
         };
-        let Err((failure, why)) = ended else { return Ok(()) };
+        let Err((failure, reason)) = outcome else { return Ok(()) };
         account.requests().count_failure();
-        self.workload.log_error(&format!("request failed: {why}"));
+        self.workload.log_error(&format!("request failed: {reason}"));
         Err(failure)
     }
 
     /// Runs one request in an instance.
-    async fn instance(
+    async fn call_handler(
         self: &Arc<Self>,
         request: Request<Incoming>,
         sender: ResponseSender,
@@ -283,14 +292,14 @@ impl Inner {
             instance.proxy.wasi_http_incoming_handler().call_handle(&mut *store, request, out).await
         }
         .await;
-        result.map_err(|error| failure(store, &error))?;
+        result.map_err(|error| classify_failure(store, &error))?;
         store.data_mut().finish();
         // One that met its limit may go on with half of its work undone.
         if !store.data().memory().denied() && self.idle.put(instance, self.settings.requests_per_instance) {
             let server = Arc::clone(self);
             tokio::spawn(self.kill.clone().run_until_cancelled_owned(async move {
                 while server.idle.expire() {
-                    tokio::time::sleep(IDLE_MAX / 2).await;
+                    tokio::time::sleep(IDLE_TIMEOUT / 2).await;
                 }
             }));
         }
@@ -298,7 +307,7 @@ impl Inner {
     }
 
     async fn instantiate(&self) -> Result<Instance, (Failure, String)> {
-        let mut store = self.workload.store();
+        let mut store = self.workload.new_store();
         match self.component.instantiate_async(&mut store).await {
             Ok(proxy) => Ok(Instance::new(store, proxy)),
             Err(error) => {
@@ -306,13 +315,13 @@ impl Inner {
                 if memory.denied() && !memory.others_hold_memory() {
                     self.out_of_memory.cancel();
                 }
-                Err(failure(&store, &error))
+                Err(classify_failure(&store, &error))
             }
         }
     }
 }
 
-fn failure(store: &Store<Guest>, error: &wasmtime::Error) -> (Failure, String) {
+fn classify_failure(store: &Store<Guest>, error: &wasmtime::Error) -> (Failure, String) {
     let kind = if store.data().memory().denied() { Failure::OutOfMemory } else { Failure::Trapped };
     (kind, crate::exit::describe(error))
 }
@@ -323,7 +332,7 @@ async fn accept(inner: &Inner, listener: &mut Listener) -> Option<(Stream, Owned
     Some((stream, permit))
 }
 
-fn plain(status: StatusCode, message: &'static str) -> Response<Body> {
+fn text_response(status: StatusCode, message: &'static str) -> Response<Body> {
     let body = Full::new(Bytes::from_static(message.as_bytes()));
     let mut response = Response::new(body.map_err(Error::from).boxed_unsync());
     *response.status_mut() = status;

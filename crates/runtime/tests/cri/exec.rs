@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use crate::support::{Node, Pod, container, exec, resting, with_memory_limit, with_mount};
+use crate::support::{Node, Pod, container, exec, idle_container, with_memory_limit, with_mount};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_has_what_its_container_has() {
@@ -15,7 +15,7 @@ async fn a_command_has_what_its_container_has() {
     let pod = node.sandbox("pod-1").await;
     let data = node.path("data");
     std::fs::create_dir_all(&data).unwrap();
-    let mut config = with_mount(resting("toolbox"), &data, "/data", false);
+    let mut config = with_mount(idle_container("toolbox"), &data, "/data", false);
     config.envs.push(KeyValue { key: "COLOUR".to_owned(), value: "blue".to_owned() });
     let id = pod.run(config).await;
     let script = "echo $COLOUR $HOSTNAME > /data/out; cat /data/out; echo oops >&2; exit 3";
@@ -32,7 +32,7 @@ async fn a_command_has_what_its_container_has() {
 async fn commands_end_in_time_and_with_their_container() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let id = pod.run(resting("toolbox")).await;
+    let id = pod.run(idle_container("toolbox")).await;
     let begun = Instant::now();
     let late = exec(&node, &id, &["sleep", "100"], 1).await.unwrap_err();
     assert_eq!(late.code(), Code::DeadlineExceeded);
@@ -57,7 +57,7 @@ async fn what_cannot_be_executed_says_why() {
     let error = exec(&node, &id, &["ls"], 0).await.unwrap_err();
     assert!(error.message().contains("only answers HTTP requests"), "{}", error.message());
     assert_eq!(exec(&node, "nobody", &["ls"], 0).await.unwrap_err().code(), Code::NotFound);
-    let id = pod.run(resting("toolbox")).await;
+    let id = pod.run(idle_container("toolbox")).await;
     assert_eq!(exec(&node, &id, &[], 0).await.unwrap_err().code(), Code::InvalidArgument);
 }
 
@@ -65,7 +65,7 @@ async fn what_cannot_be_executed_says_why() {
 async fn limits_are_the_containers() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let id = pod.run(with_memory_limit(resting("toolbox"), 24 << 20)).await;
+    let id = pod.run(with_memory_limit(idle_container("toolbox"), 24 << 20)).await;
     let script = "a=xxxxxxxxxxxxxxxx; while true; do a=$a$a; done";
     let done = exec(&node, &id, &["sh", "-c", script], 0).await.unwrap();
     assert_eq!(done.exit_code, 137);
@@ -98,7 +98,7 @@ async fn exec_url(pod: &Pod<'_>, id: &str) -> String {
 async fn an_address_is_good_for_one_connection() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let id = pod.run(resting("toolbox")).await;
+    let id = pod.run(idle_container("toolbox")).await;
     let upgrade =
         "Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\nX-Stream-Protocol-Version: v4.channel.k8s.io\r\n";
     let url = exec_url(&pod, &id).await;

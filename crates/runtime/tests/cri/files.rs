@@ -4,7 +4,7 @@ use std::path::Path;
 
 use coracle_cri::runtime::v1::*;
 
-use crate::support::{Node, container, exec, resting, with_mount};
+use crate::support::{Node, container, exec, idle_container, with_mount};
 
 /// What a shell in the container says, both streams together, after its exit code.
 async fn sh(node: &Node, id: &str, script: &str) -> String {
@@ -23,8 +23,8 @@ async fn written(node: &Node, id: &str) -> u64 {
 async fn a_container_has_a_root_of_its_own() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let ids = [pod.run(resting("toolbox")).await, {
-        let mut other = resting("toolbox");
+    let ids = [pod.run(idle_container("toolbox")).await, {
+        let mut other = idle_container("toolbox");
         other.metadata.as_mut().unwrap().name = "other".to_owned();
         pod.run(other).await
     }];
@@ -49,7 +49,7 @@ async fn a_read_only_root_and_a_full_one() {
     let pod = node.sandbox("p").await;
     let data = node.path("data");
     std::fs::create_dir(&data).unwrap();
-    let mut config = with_mount(resting("toolbox"), &data, "/data", false);
+    let mut config = with_mount(idle_container("toolbox"), &data, "/data", false);
     let security_context =
         Some(LinuxContainerSecurityContext { readonly_rootfs: true, ..Default::default() });
     config.linux = Some(LinuxContainerConfig { resources: None, security_context });
@@ -58,7 +58,7 @@ async fn a_read_only_root_and_a_full_one() {
     assert!(refused.starts_with("1 ") && refused.contains("Read-only file system"), "{refused}");
     assert!(data.join("x").exists());
 
-    let mut config = resting("toolbox");
+    let mut config = idle_container("toolbox");
     config.metadata.as_mut().unwrap().attempt = 1;
     config.annotations.insert("runtime.coracle.dev/ephemeral-storage-bytes".to_owned(), "100000".to_owned());
     let id = pod.run(config).await;
@@ -74,7 +74,8 @@ async fn memory_that_a_pod_shares() {
     let pod = node.sandbox("p").await;
     let mut ids = Vec::new();
     for attempt in 0..2 {
-        let mut config = with_mount(resting("toolbox"), Path::new("/nonexistent"), "/cache", attempt == 1);
+        let mut config =
+            with_mount(idle_container("toolbox"), Path::new("/nonexistent"), "/cache", attempt == 1);
         config.metadata.as_mut().unwrap().attempt = attempt;
         let volumes = r#"{"/cache": {"volume": "cache", "bytes": 1000}}"#;
         config.annotations.insert("runtime.coracle.dev/memory-volumes".to_owned(), volumes.to_owned());
@@ -91,7 +92,7 @@ async fn memory_that_a_pod_shares() {
 async fn nothing_is_left_behind() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let id = pod.run(resting("toolbox")).await;
+    let id = pod.run(idle_container("toolbox")).await;
     sh(&node, &id, "echo x > /tmp/x").await;
     let folder = node.path("state/files");
     std::fs::create_dir_all(folder.join("of-nobody/deep")).unwrap();
@@ -138,7 +139,7 @@ async fn there_is_no_way_out() {
     }
     assert_eq!(std::fs::read_to_string(&secret).unwrap(), "secret");
     // A link of a guest's in the place of a directory that another container is to mount.
-    let id = pod.run(with_mount(resting("toolbox"), &data, "/data", false)).await;
+    let id = pod.run(with_mount(idle_container("toolbox"), &data, "/data", false)).await;
     let mut config = with_mount(container("cli", &["ls:/x"]), &data.join("all"), "/x", false);
     config.metadata.as_mut().unwrap().attempt = 100;
     let refused = pod.create(config).await.unwrap_err();

@@ -6,12 +6,12 @@ use std::io::Read as _;
 use coracle_cri::runtime::v1::*;
 use flate2::read::GzDecoder;
 
-use crate::support::{Node, PATIENCE, container};
+use crate::support::{Node, TIMEOUT, container};
 
 const GO: &[u8] = include_bytes!("../guests/go.wasm.gz");
 
 /// What the program in C says, line by line.
-const C_SAYS: [&str; 5] = ["heap ok", "links ok", "files ok", "devices ok", "time ok"];
+const C_OUTPUT: [&str; 5] = ["heap ok", "links ok", "files ok", "devices ok", "time ok"];
 
 fn go() -> Vec<u8> {
     let mut module = Vec::new();
@@ -30,7 +30,7 @@ async fn programs_of_other_compilers_run() {
     let node = Node::start().await;
     let guests = [
         ("go", go(), 0, &["heap ok", "files ok", "time ok"][..]),
-        ("c", include_bytes!("../guests/c.wasm").to_vec(), 3, &C_SAYS),
+        ("c", include_bytes!("../guests/c.wasm").to_vec(), 3, &C_OUTPUT),
         ("zig", include_bytes!("../guests/zig.wasm").to_vec(), 0, &["heap ok"]),
         ("assemblyscript", include_bytes!("../guests/assemblyscript.wasm").to_vec(), 4, &["heap ok"]),
     ];
@@ -90,7 +90,7 @@ async fn go_serves_http_at_its_containers_port() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, serves).await.unwrap();
+    tokio::time::timeout(TIMEOUT, serves).await.unwrap();
     for _ in 0..3 {
         let answer = pod.get(8080, "/some/path").await;
         assert!(
@@ -113,7 +113,7 @@ async fn go_connects_to_servers() {
     assert_eq!(status.exit_code, 0, "{log:?}");
     assert_eq!(log, ["stdout F 200 Hello from hello", "stdout F GET /from/go"]);
     // Nobody listens there, and nobody has that name.
-    for (attempt, url, why) in [
+    for (attempt, url, reason) in [
         (1, format!("http://{ip}:81/"), "refused"),
         (2, "http://nobody.invalid:80/".to_owned(), "No such file"),
     ] {
@@ -123,6 +123,6 @@ async fn go_connects_to_servers() {
         config.log_path = format!("go-{attempt}/0.log");
         assert_eq!(pod.complete(config).await.exit_code, 1);
         let log = pod.log(&format!("go-{attempt}")).join("\n");
-        assert!(log.contains(why), "{log}");
+        assert!(log.contains(reason), "{log}");
     }
 }

@@ -20,15 +20,15 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 use wasm_smith::{Config, Module};
 
-use crate::support::{Node, PATIENCE, Pod, container, resting, with_memory_limit};
+use crate::support::{Node, Pod, TIMEOUT, container, idle_container, with_memory_limit};
 
 /// Bytes that mean something somewhere.
-const SIGNS: &[u8] = b"\0\x01\x7f\x80\xff09-+./:#{}[]\",=eE";
+const SPECIAL_BYTES: &[u8] = b"\0\x01\x7f\x80\xff09-+./:#{}[]\",=eE";
 /// Stand in the seeds for what only a running node gives: as long as an identifier.
 const SANDBOX: [u8; 64] = [b's'; 64];
 const CONTAINER: [u8; 64] = [b'c'; 64];
 /// How long a guest may run before it is stopped.
-const A_WHILE: Duration = Duration::from_millis(20);
+const RUN_TIME: Duration = Duration::from_millis(20);
 /// See [`count_panics`].
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
@@ -66,7 +66,7 @@ fn run(
 }
 
 /// Changes a message so that mostly it stays one: bytes keep their place, and what is appended is merged.
-fn change_message(data: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
+fn mutate_message(data: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
     if random.next(3) == 0 {
         let other = &seeds[random.next(seeds.len())];
         if other.first() == data.first() {
@@ -76,7 +76,7 @@ fn change_message(data: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
     for _ in 0..random.next(6) {
         let at = 1 + random.next(data.len() - 1);
         match data.get_mut(at) {
-            Some(byte) if random.next(2) == 0 => *byte = SIGNS[random.next(SIGNS.len())],
+            Some(byte) if random.next(2) == 0 => *byte = SPECIAL_BYTES[random.next(SPECIAL_BYTES.len())],
             Some(byte) => *byte ^= 1 << random.next(8),
             None => {}
         }
@@ -84,13 +84,13 @@ fn change_message(data: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
 }
 
 /// An answer in time. One that comes from a broken connection is none.
-async fn answered<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let answer = timeout(PATIENCE, call).await.expect("no answer");
-    if let Err(status) = &answer {
+async fn expect_response<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let response = timeout(TIMEOUT, call).await.expect("no answer");
+    if let Err(status) = &response {
         let is_refusal = !matches!(status.code(), Code::Unknown | Code::Unavailable | Code::Cancelled);
         assert!(is_refusal, "{status}");
     }
-    answer
+    response
 }
 
 /// Keeps what a request says of the host within a test's own directory.
@@ -108,22 +108,24 @@ fn must_succeed(sound: &[Vec<u8>], data: &[u8], outcome: Result<(), Status>) {
 
 async fn remove(node: &Node, pod_sandbox_id: String) {
     let request = RemovePodSandboxRequest { pod_sandbox_id };
-    answered(node.runtime.clone().remove_pod_sandbox(request)).await.expect("every sandbox can be removed");
+    expect_response(node.runtime.clone().remove_pod_sandbox(request))
+        .await
+        .expect("every sandbox can be removed");
 }
 
 /// Creates a container, starts it and stops it, unless it is refused.
-async fn live(pod: &Pod<'_>, config: ContainerConfig) -> Result<(), Status> {
+async fn run_lifecycle(pod: &Pod<'_>, config: ContainerConfig) -> Result<(), Status> {
     let (runtime, node) = (|| pod.node.runtime.clone(), pod.node);
-    let container_id = answered(pod.create(config)).await?;
+    let container_id = expect_response(pod.create(config)).await?;
     let start = StartContainerRequest { container_id: container_id.clone() };
-    let started = answered(runtime().start_container(start)).await;
+    let started = expect_response(runtime().start_container(start)).await;
     if started.is_ok() {
-        let _ = timeout(A_WHILE, node.exited(&container_id)).await;
+        let _ = timeout(RUN_TIME, node.exited(&container_id)).await;
         node.stop_container(&container_id, 0).await;
         node.exited(&container_id).await;
     }
     let remove = RemoveContainerRequest { container_id };
-    answered(runtime().remove_container(remove)).await.expect("every container can be removed");
+    expect_response(runtime().remove_container(remove)).await.expect("every container can be removed");
     started.map(drop)
 }
 
@@ -202,14 +204,14 @@ fn sandbox() {
     ];
     let request = |config| RunPodSandboxRequest { config: Some(config), runtime_handler: "wasm".to_owned() };
     let seeds = configs.map(|config| seed(0, &request(config)));
-    run("sandbox requests", &seeds, change_message, async |node, data| {
+    run("sandbox requests", &seeds, mutate_message, async |node, data| {
         let Ok(mut request) = RunPodSandboxRequest::decode(&data[1..]) else { return };
         let mut config = request.config.take().unwrap_or_default();
         confine(&mut config.log_directory, &node.path("logs"));
         request.config = Some(config.clone());
-        let Ok(reply) = answered(node.runtime.clone().run_pod_sandbox(request)).await else { return };
+        let Ok(reply) = expect_response(node.runtime.clone().run_pod_sandbox(request)).await else { return };
         let pod = Pod { node, id: reply.into_inner().pod_sandbox_id, config };
-        let outcome = live(&pod, container("hello", &[])).await;
+        let outcome = run_lifecycle(&pod, container("hello", &[])).await;
         must_succeed(&seeds[1..], data, outcome);
         remove(node, pod.id).await;
     });
@@ -253,14 +255,14 @@ fn creation() {
     let odd = ContainerConfig { mounts: vec![image_mount], ..container("cli", &[]) };
     let seeds =
         [odd, container("hello", &[]), container("cli", &["args"]), full].map(|config| seed(0, &config));
-    run("container requests", &seeds, change_message, async |node, data| {
+    run("container requests", &seeds, mutate_message, async |node, data| {
         let Ok(mut config) = ContainerConfig::decode(&data[1..]) else { return };
         confine(&mut config.log_path, Path::new(""));
         config.mounts.iter_mut().for_each(|mount| confine(&mut mount.host_path, &node.path("mounts")));
         fs::create_dir_all(node.path("mounts/data")).unwrap();
         fs::write(node.path("mounts/data/file"), "text").unwrap();
         let pod = node.sandbox("changed").await;
-        let outcome = live(&pod, config).await;
+        let outcome = run_lifecycle(&pod, config).await;
         must_succeed(&seeds[1..], data, outcome);
         remove(node, pod.id).await;
     });
@@ -274,7 +276,7 @@ macro_rules! methods {
             match data[0] {
                 $($number => {
                     let Ok(request) = $request::decode(&data[1..]) else { return };
-                    let _ = answered(node.$client.clone().$method(request)).await;
+                    let _ = expect_response(node.$client.clone().$method(request)).await;
                 })*
                 number => panic!("no method {number}"),
             }
@@ -370,9 +372,9 @@ fn request() {
         seed(19, &RemoveImageRequest { image: image() }),
         seed(20, &CheckpointContainerRequest { container_id: id(), ..Default::default() }),
     ];
-    run("requests", &seeds, change_message, async |node, data| {
+    run("requests", &seeds, mutate_message, async |node, data| {
         let pod = node.sandbox("asked").await;
-        let container = pod.run(resting("toolbox")).await;
+        let container = pod.run(idle_container("toolbox")).await;
         let mut data = data.to_vec();
         for (name, id) in [(SANDBOX, &pod.id), (CONTAINER, &container)] {
             while let Some(at) = data.windows(name.len()).position(|window| window == name) {
@@ -385,13 +387,13 @@ fn request() {
 }
 
 /// Makes these bytes an image and a container, which is refused or runs.
-async fn attempt(node: &Node, wasm: &[u8]) -> Result<(), Status> {
+async fn try_run(node: &Node, wasm: &[u8]) -> Result<(), Status> {
     const NAME: &str = "coracle.local/attempt:latest";
     node.store.load(wasm, NAME).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let mut config = with_memory_limit(container("cli", &["args"]), 64 << 20);
     config.image = Some(ImageSpec { image: NAME.to_owned(), ..Default::default() });
     let pod = node.sandbox("attempt").await;
-    let outcome = live(&pod, config).await;
+    let outcome = run_lifecycle(&pod, config).await;
     remove(node, pod.id).await;
     node.store.remove(NAME).unwrap();
     outcome
@@ -402,7 +404,7 @@ fn change_bytes(data: &mut Vec<u8>, _: &[Vec<u8>], random: &mut Random) {
         let at = random.next(data.len());
         match random.next(5) {
             0 => data.truncate(at),
-            1 => data.insert(at, SIGNS[random.next(SIGNS.len())]),
+            1 => data.insert(at, SPECIAL_BYTES[random.next(SPECIAL_BYTES.len())]),
             2 if !data.is_empty() => drop(data.remove(at)),
             _ if !data.is_empty() => data[at] ^= 1 << random.next(8),
             _ => {}
@@ -430,7 +432,7 @@ fn component() {
     let seeds = [format!("(module {command})"), format!("(component {component})")]
         .map(|text| wat::parse_str(text).unwrap());
     run("components", &seeds, change_bytes, async |node, data| {
-        must_succeed(&seeds, data, attempt(node, data).await);
+        must_succeed(&seeds, data, try_run(node, data).await);
     });
 }
 
@@ -554,7 +556,7 @@ fn calls() {
         // Each signature that is imported has a trampoline to be compiled.
         let start = imports(|name| body.contains(&format!("${name})")));
         let text = format!(r#"(module {start} {memory} (func (export "_start") {body}))"#);
-        attempt(node, &wat::parse_str(text).unwrap()).await.expect("a valid module is refused");
+        try_run(node, &wat::parse_str(text).unwrap()).await.expect("a valid module is refused");
     });
 }
 
@@ -577,7 +579,7 @@ fn module() {
             ..Config::default()
         };
         if let Ok(module) = Module::new(config, &mut Unstructured::new(data)) {
-            attempt(node, &module.to_bytes()).await.expect("a valid module is refused");
+            try_run(node, &module.to_bytes()).await.expect("a valid module is refused");
         }
     });
 }

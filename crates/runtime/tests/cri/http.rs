@@ -6,7 +6,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{Node, PATIENCE, Pod, container, with_memory_limit, with_mount};
+use crate::support::{Node, Pod, TIMEOUT, container, with_memory_limit, with_mount};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hello_says_which_pod_answered() {
@@ -14,9 +14,9 @@ async fn hello_says_which_pod_answered() {
     let pod = node.sandbox("hello-1").await;
     let id = pod.run(container("hello", &[])).await;
     assert_eq!(node.status(&id).await.state(), ContainerState::ContainerRunning);
-    let answer = pod.get(8080, "/some/path?x=1").await;
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-    assert!(answer.ends_with("\r\n\r\nHello from hello-1\nGET /some/path?x=1\n"), "{answer}");
+    let response = pod.get(8080, "/some/path?x=1").await;
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+    assert!(response.ends_with("\r\n\r\nHello from hello-1\nGET /some/path?x=1\n"), "{response}");
     assert_eq!(pod.log("hello"), ["stdout F GET /some/path?x=1"]);
     node.stop_container(&id, 5).await;
     let status = node.status(&id).await;
@@ -57,8 +57,8 @@ async fn a_trap_ends_its_request_and_no_other() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     let id = pod.run(container("hello", &[])).await;
-    let answer = pod.get(8080, "/trap").await;
-    assert!(answer.starts_with("HTTP/1.1 500 "), "{answer}");
+    let response = pod.get(8080, "/trap").await;
+    assert!(response.starts_with("HTTP/1.1 500 "), "{response}");
     assert!(pod.get(8080, "/").await.contains("Hello"));
     assert_eq!(node.status(&id).await.state(), ContainerState::ContainerRunning);
     assert_eq!(node.metric("container_http_request_duration_seconds_bucket").await, 2);
@@ -101,9 +101,9 @@ async fn requests_beyond_the_backlog_are_refused() {
     let refused = pod.get(8080, "/").await;
     assert!(refused.starts_with("HTTP/1.1 503 ") && refused.contains("too many requests"), "{refused}");
     slow.write_all(b"re").await.unwrap();
-    let mut answer = [0; 12];
-    slow.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"HTTP/1.1 200");
+    let mut response = [0; 12];
+    slow.read_exact(&mut response).await.unwrap();
+    assert_eq!(&response, b"HTTP/1.1 200");
     drop(slow);
     while !pod.get(8080, "/").await.starts_with("HTTP/1.1 200 ") {}
 }
@@ -125,13 +125,13 @@ async fn bodies_stream_through() {
         writing.write_all(body.as_bytes()).await.unwrap();
     };
     let read = async {
-        let mut answer = Vec::new();
-        reading.read_to_end(&mut answer).await.unwrap();
-        answer
+        let mut response = Vec::new();
+        reading.read_to_end(&mut response).await.unwrap();
+        response
     };
-    let ((), answer) = tokio::time::timeout(PATIENCE, async { tokio::join!(write, read) }).await.unwrap();
+    let ((), response) = tokio::time::timeout(TIMEOUT, async { tokio::join!(write, read) }).await.unwrap();
     // Chunk sizes are between the pieces of the body.
-    let text = String::from_utf8(answer).unwrap();
+    let text = String::from_utf8(response).unwrap();
     assert!(text.starts_with("HTTP/1.1 200 OK"), "{}", &text[..200]);
     assert!(text.len() > body.len());
 }
@@ -172,8 +172,8 @@ async fn head_has_no_body() {
     pod.run(container("hello", &[])).await;
     let (status, body) = http2(&pod, http::Method::HEAD, "/").await.unwrap();
     assert_eq!((status, body.len()), (200, 0));
-    let answer = pod.http(8080, "HEAD / HTTP/1.1\r\nHost: p\r\nConnection: close\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("\r\n\r\n"), "{answer}");
+    let response = pod.http(8080, "HEAD / HTTP/1.1\r\nHost: p\r\nConnection: close\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\n"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,10 +181,10 @@ async fn an_answer_that_breaks_off_does_not_look_whole() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     pod.run(container("hello", &[])).await;
-    let answer = pod.get(8080, "/cut").await;
-    assert!(!answer.ends_with("0\r\n\r\n"), "the last chunk is there: {answer}");
-    let answer = http2(&pod, http::Method::GET, "/cut").await;
-    assert!(answer.is_err(), "{answer:?}");
+    let response = pod.get(8080, "/cut").await;
+    assert!(!response.ends_with("0\r\n\r\n"), "the last chunk is there: {response}");
+    let response = http2(&pod, http::Method::GET, "/cut").await;
+    assert!(response.is_err(), "{response:?}");
     while node.metric("container_http_requests_failed_total").await < 2 {
         tokio::task::yield_now().await;
     }
@@ -196,8 +196,8 @@ async fn a_request_beyond_the_memory_limit_fails_alone() {
     let pod = node.sandbox("p").await;
     let id = pod.run(with_memory_limit(container("hello", &[]), 32 << 20)).await;
     for _ in 0..3 {
-        let answer = pod.get(8080, "/hoard").await;
-        assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("more memory"), "{answer}");
+        let response = pod.get(8080, "/hoard").await;
+        assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("more memory"), "{response}");
         assert!(pod.get(8080, "/").await.contains("Hello from p"));
     }
     assert_eq!(node.status(&id).await.state(), ContainerState::ContainerRunning);
@@ -228,8 +228,8 @@ async fn many_requests_at_once() {
     // Room for some ten instances: the others wait their turn or are shed, and none of
     // that ends the container.
     let id = pod.run(with_memory_limit(container("hello", &[]), 16 << 20)).await;
-    let answers = futures::future::join_all((0..200).map(|_| pod.get(8080, "/"))).await;
-    let ok = answers.iter().filter(|answer| answer.starts_with("HTTP/1.1 200")).count();
+    let responses = futures::future::join_all((0..200).map(|_| pod.get(8080, "/"))).await;
+    let ok = responses.iter().filter(|response| response.starts_with("HTTP/1.1 200")).count();
     assert!(ok > 0);
     assert_eq!(node.status(&id).await.state(), ContainerState::ContainerRunning);
 }
@@ -239,10 +239,10 @@ async fn a_malformed_request_is_refused() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
     pod.run(container("hello", &[])).await;
-    let answer = pod.http(8080, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
-    let answer = pod.http(8080, "nonsense\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+    let response = pod.http(8080, "GET / HTTP/1.1\r\nConnection: close\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 400 "), "{response}");
+    let response = pod.http(8080, "nonsense\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 400 "), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -284,13 +284,13 @@ async fn caller_reaches_a_service_by_name() {
     };
     node.fabric.sync(&sync).unwrap();
     for url in ["http://hello/x", "http://hello.default.svc.cluster.local/x", "http://10.0.0.10/x"] {
-        let answer = caller.get(8080, &format!("/?url={url}")).await;
-        assert!(answer.contains(&format!("200 from {url}\nHello from hello-1\nGET /x\n")), "{answer}");
+        let response = caller.get(8080, &format!("/?url={url}")).await;
+        assert!(response.contains(&format!("200 from {url}\nHello from hello-1\nGET /x\n")), "{response}");
     }
-    let answer = caller.get(8080, "/?url=http://nobody/").await;
-    assert!(answer.starts_with("HTTP/1.1 502") && answer.contains("DnsError"), "{answer}");
-    let answer = caller.get(8080, "/?url=http://10.0.0.10:81/").await;
-    assert!(answer.contains("cannot fetch"), "{answer}");
+    let response = caller.get(8080, "/?url=http://nobody/").await;
+    assert!(response.starts_with("HTTP/1.1 502") && response.contains("DnsError"), "{response}");
+    let response = caller.get(8080, "/?url=http://10.0.0.10:81/").await;
+    assert!(response.contains("cannot fetch"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -353,8 +353,8 @@ async fn secure_server(node: &Node) -> (std::net::IpAddr, String) {
             let Ok(mut stream) = acceptor.accept(stream).await else { continue };
             let mut request = [0; 1024];
             let _ = stream.read(&mut request).await;
-            let answer = "HTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\nsecret\n";
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let response = "HTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\nsecret\n";
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     });
     (ip, cert.pem())
@@ -376,8 +376,8 @@ async fn https_servers_are_verified() {
     {
         let pod = node.sandbox(name).await;
         pod.run(config).await;
-        let answer = pod.get(8080, &path).await;
-        assert_eq!(answer.contains("secret"), believes, "{name}: {answer}");
-        assert_eq!(answer.contains("200 from https://"), believes, "{name}: {answer}");
+        let response = pod.get(8080, &path).await;
+        assert_eq!(response.contains("secret"), believes, "{name}: {response}");
+        assert_eq!(response.contains("200 from https://"), believes, "{name}: {response}");
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 
 use coracle_cri::runtime::v1::*;
-use coracle_cri::{ENDS_SUFFICE, Services};
+use coracle_cri::{Services, TERMINATION_EVENTS_ONLY};
 use futures::StreamExt;
 use tonic::{Code, Request};
 
-use crate::support::{Node, PATIENCE, container};
+use crate::support::{Node, TIMEOUT, container};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_addresses_is_not_ready() {
@@ -169,7 +169,7 @@ async fn events_tell_what_happens() {
     node.runtime.clone().remove_pod_sandbox(remove).await.unwrap();
     let mut seen = Vec::new();
     while seen.len() < 8 {
-        let event = tokio::time::timeout(PATIENCE, events.next()).await.unwrap().unwrap().unwrap();
+        let event = tokio::time::timeout(TIMEOUT, events.next()).await.unwrap().unwrap().unwrap();
         let stopped = event.container_event_type() == ContainerStoppedEvent;
         if stopped && event.container_id == id {
             assert_eq!(event.containers_statuses[0].exit_code, 7);
@@ -194,12 +194,12 @@ async fn events_tell_what_happens() {
 async fn who_starts_containers_may_be_told_of_their_ends_alone() {
     let node = Node::start().await;
     let mut request = Request::new(GetEventsRequest {});
-    request.metadata_mut().insert(ENDS_SUFFICE, "true".parse().unwrap());
+    request.metadata_mut().insert(TERMINATION_EVENTS_ONLY, "true".parse().unwrap());
     let mut events = node.services.runtime.get_container_events(request).await.unwrap().into_inner();
     let pod = node.sandbox("p").await;
     let id = pod.create(container("cli", &["exit:7"])).await.unwrap();
     pod.start(&id).await.unwrap();
-    let event = tokio::time::timeout(PATIENCE, events.next()).await.unwrap().unwrap().unwrap();
+    let event = tokio::time::timeout(TIMEOUT, events.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(
         (event.container_event_type(), event.container_id),
         (ContainerEventType::ContainerStoppedEvent, id)
@@ -214,7 +214,7 @@ async fn near_and_far_it_is_called_alike() {
         let events = services.runtime.get_container_events(Request::new(GetEventsRequest {})).await;
         let mut events = events.unwrap().into_inner();
         let pod = node.sandbox(place).await;
-        let event = tokio::time::timeout(PATIENCE, events.next()).await.unwrap().unwrap().unwrap();
+        let event = tokio::time::timeout(TIMEOUT, events.next()).await.unwrap().unwrap().unwrap();
         assert_eq!(event.pod_sandbox_status.unwrap().id, pod.id);
         let absent = ContainerStatusRequest { container_id: "absent".to_owned(), verbose: false };
         let refused = services.runtime.container_status(Request::new(absent)).await.unwrap_err();

@@ -118,9 +118,9 @@ async fn a_guest_that_never_yields_is_stopped() {
         while pod.log("spin").len() <= attempt {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let begun = Instant::now();
+        let started_at = Instant::now();
         node.stop_container(&id, grace).await;
-        let took = begun.elapsed();
+        let took = started_at.elapsed();
         let status = node.status(&id).await;
         assert_eq!((status.exit_code, status.state()), (code, ContainerState::ContainerExited));
         assert!(took < Duration::from_secs(2), "{took:?}");
@@ -141,11 +141,11 @@ async fn spinning_guests_starve_nobody() {
     }
     let pod = node.sandbox("p").await;
     pod.run(container("hello", &[])).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     assert!(pod.get(8080, "/").await.contains("Hello from p"));
     let sleeper = pod.complete(container("cli", &["sleep:10"])).await;
     assert_eq!(sleeper.exit_code, 0);
-    assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
+    assert!(started_at.elapsed() < Duration::from_secs(10), "{:?}", started_at.elapsed());
     let request = ContainerStatsRequest { container_id: ids[0].clone() };
     let stats = node.runtime.clone().container_stats(request).await.unwrap().into_inner().stats.unwrap();
     assert!(stats.cpu.unwrap().usage_core_nano_seconds.unwrap().value > 0);
@@ -171,10 +171,10 @@ async fn cpu_time(node: &Node, id: &str) -> Duration {
 /// Seconds that each container computes while one passes, and how long that really was.
 async fn usage(node: &Node, ids: &[String]) -> (Vec<f64>, Duration) {
     let times = || join_all(ids.iter().map(|id| cpu_time(node, id)));
-    let (begun, before) = (Instant::now(), times().await);
+    let (started_at, before) = (Instant::now(), times().await);
     tokio::time::sleep(Duration::from_secs(1)).await;
     let spent = times().await.into_iter().zip(before).map(|(after, before)| (after - before).as_secs_f64());
-    (spent.collect(), begun.elapsed())
+    (spent.collect(), started_at.elapsed())
 }
 
 /// Containers together never take more than `cpus`, and most of it when the machine has the time. That the sum is exact

@@ -3,7 +3,7 @@
 use coracle_cri::runtime::v1::*;
 use coracle_cri::{NON_ROOT, VOLUME_GROUPS};
 
-use crate::support::{Node, exec, resting, with_memory_limit, with_mount};
+use crate::support::{Node, exec, idle_container, with_memory_limit, with_mount};
 
 fn as_user(mut config: ContainerConfig, user: i64) -> ContainerConfig {
     let security = LinuxContainerSecurityContext {
@@ -36,7 +36,7 @@ async fn a_user_may_do_what_the_modes_say() {
         std::fs::set_permissions(secret.join(name), std::fs::Permissions::from_mode(mode)).unwrap();
     }
     let mut config =
-        with_mount(with_mount(resting("toolbox"), &data, "/data", false), &secret, "/secret", true);
+        with_mount(with_mount(idle_container("toolbox"), &data, "/data", false), &secret, "/secret", true);
     config.annotations.insert(VOLUME_GROUPS.to_owned(), r#"{"/data": 2000, "/secret": 2000}"#.to_owned());
     let id = pod.run(as_user(config, 1000)).await;
     for (script, expected) in [
@@ -63,7 +63,7 @@ async fn a_user_may_do_what_the_modes_say() {
 async fn who_is_not_to_be_root_is_not() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let mut config = resting("toolbox");
+    let mut config = idle_container("toolbox");
     config.annotations.insert(NON_ROOT.to_owned(), "true".to_owned());
     let id = pod.run(config).await;
     assert_eq!(says(&node, &id, "id -u").await, "65534\n");
@@ -73,7 +73,7 @@ async fn who_is_not_to_be_root_is_not() {
 async fn limits_are_files_that_follow_them() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let id = pod.run(with_memory_limit(resting("toolbox"), 64 << 20)).await;
+    let id = pod.run(with_memory_limit(idle_container("toolbox"), 64 << 20)).await;
     let script = "cd /sys/fs/cgroup; cat memory.max cpu.max";
     assert_eq!(says(&node, &id, script).await, "67108864\nmax 100000\n");
     let linux = Some(LinuxContainerResources {
@@ -96,8 +96,10 @@ fn secured(mut config: ContainerConfig, security: LinuxContainerSecurityContext)
 async fn a_group_without_a_user_is_refused() {
     let node = Node::start().await;
     let run_as_group = Some(Int64Value { value: 50 });
-    let config =
-        secured(resting("toolbox"), LinuxContainerSecurityContext { run_as_group, ..Default::default() });
+    let config = secured(
+        idle_container("toolbox"),
+        LinuxContainerSecurityContext { run_as_group, ..Default::default() },
+    );
     let refused = node.sandbox("p").await.create(config).await.unwrap_err();
     assert!(refused.message().contains("run_as_group"), "{refused}");
 }
@@ -121,7 +123,7 @@ async fn paths_are_masked_and_read_only() {
         ..Default::default()
     };
     let pod = node.sandbox("p").await;
-    let id = pod.run(secured(with_mount(resting("toolbox"), &data, "/data", false), security)).await;
+    let id = pod.run(secured(with_mount(idle_container("toolbox"), &data, "/data", false), security)).await;
     for (script, expected) in [
         ("cat /data/secret /proc/mounts /sys/fs/cgroup/memory.max; ls /data/hidden", ""),
         ("cat /data/kept/file /data/fixed; touch /data/new /new", "texttext"),

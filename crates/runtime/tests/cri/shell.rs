@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Node, container, exec, resting};
+use crate::support::{Node, container, exec, idle_container};
 
 /// A script, and what it prints on both streams.
 const SCRIPTS: [(&str, &str); 71] = [
@@ -164,7 +164,7 @@ const SCRIPTS: [(&str, &str); 71] = [
 async fn scripts_do_what_they_do_elsewhere() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let id = pod.run(resting("toolbox")).await;
+    let id = pod.run(idle_container("toolbox")).await;
     let mut wrong = Vec::new();
     for (script, expected) in SCRIPTS {
         let done = exec(&node, &id, &["sh", "-c", &format!("{{ {script}\n}} 2>&1")], 60).await;
@@ -196,7 +196,7 @@ async fn a_shell_hears_that_its_container_is_to_stop() {
 async fn what_a_command_has_started_ends_with_it() {
     let node = Node::start().await;
     let pod = node.sandbox("p").await;
-    let id = pod.run(resting("toolbox")).await;
+    let id = pod.run(idle_container("toolbox")).await;
     let count = async |name: &str| {
         let done = exec(&node, &id, &["sh", "-c", &format!("ps | grep -c '[ ]{name}'")], 0).await.unwrap();
         String::from_utf8(done.stdout).unwrap().trim().to_owned()
@@ -209,7 +209,7 @@ async fn what_a_command_has_started_ends_with_it() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(crate::support::PATIENCE, reached).await.expect(name);
+        tokio::time::timeout(crate::support::TIMEOUT, reached).await.expect(name);
     };
     until("sleep 1000", "0").await;
     // What it leaves in the background goes on.

@@ -17,51 +17,51 @@ const ROUNDS: usize = 3;
 const PAGES_MAX: u64 = 16_384;
 
 /// A container's program and arguments, and how it has to end.
-type Deed = (&'static str, &'static [&'static str], End);
+type Scenario = (&'static str, &'static [&'static str], Outcome);
 
 #[derive(Clone, Copy, PartialEq)]
-enum End {
+enum Outcome {
     /// By itself, well or not.
     Code(i32),
     /// Trapped.
     Trap,
     /// For want of memory.
-    Memory,
+    OomKilled,
     /// Only because it is stopped.
     Stopped,
 }
 
-const DEEDS: [Deed; 12] = [
-    ("crash", &["unreachable"], End::Trap),
-    ("crash", &["stack"], End::Trap),
-    ("crash", &["memory"], End::Trap),
-    ("crash", &["panic"], End::Trap),
-    ("memhog", &[], End::Memory),
-    ("spin", &[], End::Stopped),
-    ("spin", &[], End::Stopped),
+const SCENARIOS: [Scenario; 12] = [
+    ("crash", &["unreachable"], Outcome::Trap),
+    ("crash", &["stack"], Outcome::Trap),
+    ("crash", &["memory"], Outcome::Trap),
+    ("crash", &["panic"], Outcome::Trap),
+    ("memhog", &[], Outcome::OomKilled),
+    ("spin", &[], Outcome::Stopped),
+    ("spin", &[], Outcome::Stopped),
     // More than the container's disk holds, and names without end.
-    ("toolbox", &["sh", "-c", "seq 1000000 > /tmp/full"], End::Code(1)),
-    ("cli", &["symlink:/tmp/a=/tmp/b", "symlink:/tmp/b=/tmp/a", "cat:/tmp/a"], End::Code(1)),
-    ("cli", &["cat:/../../../../etc/shadow"], End::Code(1)),
-    ("cli", &["lines:20000"], End::Code(0)),
-    ("tcp-echo", &["call", "127.0.0.1", "1", "x"], End::Code(1)),
+    ("toolbox", &["sh", "-c", "seq 1000000 > /tmp/full"], Outcome::Code(1)),
+    ("cli", &["symlink:/tmp/a=/tmp/b", "symlink:/tmp/b=/tmp/a", "cat:/tmp/a"], Outcome::Code(1)),
+    ("cli", &["cat:/../../../../etc/shadow"], Outcome::Code(1)),
+    ("cli", &["lines:20000"], Outcome::Code(0)),
+    ("tcp-echo", &["call", "127.0.0.1", "1", "x"], Outcome::Code(1)),
 ];
 
-async fn commit(node: &Node, round: usize, number: usize, (sample, args, end): Deed) {
+async fn commit(node: &Node, round: usize, number: usize, (sample, args, end): Scenario) {
     let pod = node.sandbox(&format!("{sample}-{round}-{number}")).await;
     let mut config = with_memory_limit(container(sample, args), 64 << 20);
     config.annotations.insert("runtime.coracle.dev/ephemeral-storage-bytes".to_owned(), "100000".to_owned());
     let id = pod.run(config).await;
-    if end == End::Stopped {
+    if end == Outcome::Stopped {
         tokio::time::sleep(Duration::from_millis(20)).await;
         node.stop_container(&id, 0).await;
     }
     let status = node.exited(&id).await;
     let is_due = match end {
-        End::Code(code) => status.exit_code == code,
-        End::Trap => status.exit_code == 139 || status.exit_code == 134,
-        End::Memory => status.reason == "OOMKilled",
-        End::Stopped => status.exit_code == 137,
+        Outcome::Code(code) => status.exit_code == code,
+        Outcome::Trap => status.exit_code == 139 || status.exit_code == 134,
+        Outcome::OomKilled => status.reason == "OOMKilled",
+        Outcome::Stopped => status.exit_code == 137,
     };
     assert!(is_due, "{sample} {args:?}: {status:?}, {:?}", pod.log(sample).last());
     let remove = RemovePodSandboxRequest { pod_sandbox_id: pod.id.clone() };
@@ -69,7 +69,7 @@ async fn commit(node: &Node, round: usize, number: usize, (sample, args, end): D
 }
 
 /// Open files and pages of memory of this process.
-fn held() -> (usize, u64) {
+fn resource_usage() -> (usize, u64) {
     let files = std::fs::read_dir("/proc/self/fd").unwrap().count();
     let memory = std::fs::read_to_string("/proc/self/statm").unwrap();
     (files, memory.split(' ').nth(1).unwrap().parse().unwrap())
@@ -95,11 +95,11 @@ async fn hostile_guests_disturb_nobody() {
     let harming = async {
         let (begun, mut round, mut before) = (Instant::now(), 0, None);
         while lasts.map_or(round < ROUNDS, |lasts| begun.elapsed() < lasts) {
-            let deeds = DEEDS.into_iter().enumerate();
-            join_all(deeds.map(|(number, deed)| commit(&node, round, number, deed))).await;
+            let deeds = SCENARIOS.into_iter().enumerate();
+            join_all(deeds.map(|(number, scenario)| commit(&node, round, number, scenario))).await;
             round += 1;
             if round == ROUNDS {
-                before = Some(held());
+                before = Some(resource_usage());
             }
         }
         over.store(true, Ordering::Relaxed);
@@ -110,7 +110,7 @@ async fn hostile_guests_disturb_nobody() {
     let left = node.runtime.clone().list_containers(ListContainersRequest::default()).await.unwrap();
     assert_eq!(left.into_inner().containers.len(), 1);
     if let (Some(_), Some((files, pages))) = (lasts, before) {
-        let (files_now, pages_now) = held();
+        let (files_now, pages_now) = resource_usage();
         println!(
             "{rounds} rounds, {answers} answers, files {files} -> {files_now}, pages {pages} -> {pages_now}"
         );

@@ -3,7 +3,7 @@
 use coracle_cri::runtime::v1::ImageSpec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{Node, PATIENCE, container};
+use crate::support::{Node, TIMEOUT, container};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tcp_echo_serves_many_connections() {
@@ -21,7 +21,7 @@ async fn tcp_echo_serves_many_connections() {
         let text = format!("connection {number}");
         stream.write_all(text.as_bytes()).await.unwrap();
         let mut answer = vec![0; text.len()];
-        tokio::time::timeout(PATIENCE, stream.read_exact(&mut answer)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, stream.read_exact(&mut answer)).await.unwrap().unwrap();
         assert_eq!(answer, text.as_bytes());
     }
     // More than any buffer holds, and half-closed at the end.
@@ -33,7 +33,7 @@ async fn tcp_echo_serves_many_connections() {
     };
     let mut answer = Vec::new();
     let both = async { tokio::join!(write, reading.read_to_end(&mut answer)).1.unwrap() };
-    tokio::time::timeout(PATIENCE, both).await.unwrap();
+    tokio::time::timeout(TIMEOUT, both).await.unwrap();
     assert!(answer == sent, "{} of {} bytes", answer.len(), sent.len());
     node.stop_container(&id, 0).await;
     assert!(node.fabric.dial(pod.ip().await, 7).await.is_err());

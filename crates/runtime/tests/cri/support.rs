@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 /// Longer than anything here takes, shorter than a test run's patience.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) struct Node {
     pub(crate) runtime: RuntimeServiceClient<Channel>,
@@ -139,7 +139,7 @@ impl Node {
     /// Waits until the container has exited. It is asked again and again, as kubelets
     /// without events do.
     pub(crate) async fn exited(&self, container: &str) -> ContainerStatus {
-        tokio::time::timeout(PATIENCE, async {
+        tokio::time::timeout(TIMEOUT, async {
             loop {
                 let status = self.status(container).await;
                 if status.state() == ContainerState::ContainerExited {
@@ -180,7 +180,7 @@ pub(crate) fn container(sample: &str, args: &[&str]) -> ContainerConfig {
 }
 
 /// A container that does nothing, to execute commands in.
-pub(crate) fn resting(sample: &str) -> ContainerConfig {
+pub(crate) fn idle_container(sample: &str) -> ContainerConfig {
     let mut config = container(sample, &["infinity"]);
     config.command = vec!["sleep".to_owned()];
     config
@@ -276,7 +276,7 @@ impl Pod<'_> {
         let mut stream = self.dial(port).await;
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut response = Vec::new();
-        tokio::time::timeout(PATIENCE, stream.read_to_end(&mut response)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.unwrap().unwrap();
         String::from_utf8(response).unwrap()
     }
 

@@ -96,9 +96,9 @@ fn added(pod: Pod) -> Change<Pod> {
 async fn settle(scheduler: &mut Scheduler, pods: usize) {
     let mut bound = 0;
     while bound < pods {
-        scheduler.decide_some();
+        scheduler.schedule_batch();
         let outcome = scheduler.binder.next().await;
-        scheduler.bound(outcome);
+        scheduler.finish_binding(outcome);
         bound += 1;
     }
 }
@@ -160,7 +160,7 @@ async fn a_pod_without_a_node_is_tried_when_one_comes() {
     let mut scheduler = scheduler(201, &written);
     scheduler.node_changed(&node("small", "1"));
     scheduler.pod_changed(&added(pod("p", "2")));
-    scheduler.decide_some();
+    scheduler.schedule_batch();
     assert!(!scheduler.has_work() && scheduler.queue.contains("uid-p"));
     while written.to("/status").is_empty() {
         tokio::task::yield_now().await;
@@ -215,7 +215,7 @@ async fn a_more_important_pod_takes_the_place_of_another() {
     let mut more = pod("more", "1");
     more.spec.as_mut().unwrap().priority = Some(10);
     scheduler.pod_changed(&added(more));
-    scheduler.decide_some();
+    scheduler.schedule_batch();
     while written.to("/pods/less").is_empty() || written.to("/pods/more/status").is_empty() {
         tokio::task::yield_now().await;
     }

@@ -12,7 +12,8 @@ use tokio::{
 };
 
 use super::{
-    Embedded, LEADER_WAIT, MemberInfo, REQUEST_TIMEOUT, RETRY_PAUSE, change::MembershipChange, read::Refusal,
+    Embedded, LEADER_WAIT, MemberInfo, REQUEST_TIMEOUT, RETRY_DELAY, change::MembershipChange,
+    read::LeaderError,
 };
 use crate::{
     codec::{DecodeError, Reader, put_bytes, put_i64, put_varint},
@@ -22,7 +23,7 @@ use crate::{
 };
 
 /// How often a write under way looks whether the disk still takes any, and whether its time is up.
-const ROUND: Duration = Duration::from_millis(50);
+const TICK: Duration = Duration::from_millis(50);
 
 const PROPOSE: u8 = CALL;
 const READ_INDEX: u8 = CALL + 1;
@@ -35,7 +36,7 @@ const CHANGE: u8 = CALL + 4;
 #[derive(Default)]
 pub(super) struct ProposalWaker {
     awaited: Notify,
-    now: Notify,
+    tick: Notify,
 }
 
 impl ProposalWaker {
@@ -43,13 +44,13 @@ impl ProposalWaker {
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             self.awaited.notified().await;
-            tokio::time::sleep(ROUND).await;
-            self.now.notify_waiters();
+            tokio::time::sleep(TICK).await;
+            self.tick.notify_waiters();
         }
     }
 
-    fn next(&self) -> Notified<'_> {
-        let next = self.now.notified();
+    fn next_tick(&self) -> Notified<'_> {
+        let next = self.tick.notified();
         self.awaited.notify_one();
         next
     }
@@ -72,18 +73,18 @@ pub(crate) enum Call {
 
 /// What a call answers.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum CallResponse {
     Reply(Reply),
     Index(u64),
     Lease(Lease),
     /// Full time to live and what is left of it, in seconds.
-    Time(i64, i64),
+    TimeToLive(i64, i64),
     Member(MemberInfo),
 }
 
 impl Call {
     /// Whether doing it twice is as good as once.
-    fn is_repeatable(&self) -> bool {
+    fn is_idempotent(&self) -> bool {
         matches!(self, Self::ReadIndex | Self::KeepAlive(_) | Self::TimeToLive(_))
     }
 
@@ -121,12 +122,12 @@ impl Call {
             CHANGE => Self::MembershipChange(MembershipChange::decode(&mut reader)?),
             _ => return Err(reader.error("unknown call")),
         };
-        reader.end()?;
+        reader.expect_end()?;
         Ok(call)
     }
 }
 
-impl Answer {
+impl CallResponse {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Reply(reply) => {
@@ -141,10 +142,10 @@ impl Answer {
                 out.push(2);
                 answer::put_lease(out, lease);
             }
-            Self::Time(granted_s, left_s) => {
+            Self::TimeToLive(granted_s, remaining_s) => {
                 out.push(3);
                 put_i64(out, *granted_s);
-                put_i64(out, *left_s);
+                put_i64(out, *remaining_s);
             }
             Self::Member(member) => {
                 out.push(4);
@@ -163,10 +164,10 @@ impl Answer {
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let text = |bytes: Bytes| String::from_utf8_lossy(&bytes).into_owned();
         Ok(match reader.u8()? {
-            0 => Self::Reply(answer::reply(reader)?),
+            0 => Self::Reply(answer::decode_reply(reader)?),
             1 => Self::Index(reader.varint()?),
-            2 => Self::Lease(answer::lease(reader)?),
-            3 => Self::Time(reader.i64()?, reader.i64()?),
+            2 => Self::Lease(answer::decode_lease(reader)?),
+            3 => Self::TimeToLive(reader.i64()?, reader.i64()?),
             4 => {
                 let id = reader.varint()?;
                 let (name, peer_address) = (text(reader.bytes()?), text(reader.bytes()?));
@@ -185,18 +186,18 @@ impl Answer {
 pub(super) const DONE: u8 = 0;
 pub(super) const FAILED: u8 = 1;
 /// Nothing was done: that member does not lead.
-pub(super) const ELSEWHERE: u8 = 2;
+pub(super) const NOT_LEADER: u8 = 2;
 
 impl Embedded {
     /// Has a call done by whoever leads. While nobody does, waits for [`LEADER_WAIT`].
-    pub(crate) fn call(&self, call: Call) -> BoxFuture<'_, Result<Answer, Error>> {
+    pub(crate) fn call(&self, call: Call) -> BoxFuture<'_, Result<CallResponse, Error>> {
         // Compiled here, not in each crate that awaits it.
         Box::pin(self.call_leader(call))
     }
 
-    pub(super) async fn call_leader(&self, call: Call) -> Result<Answer, Error> {
-        let begin = Instant::now();
-        let deadline = begin + REQUEST_TIMEOUT;
+    pub(super) async fn call_leader(&self, call: Call) -> Result<CallResponse, Error> {
+        let started_at = Instant::now();
+        let deadline = started_at + REQUEST_TIMEOUT;
         let mut encoded: Option<(u8, Bytes)> = None;
         loop {
             self.check_open()?;
@@ -208,48 +209,60 @@ impl Embedded {
                         let (kind, payload) = call.encode();
                         (kind, payload.into())
                     });
-                    let left = deadline.saturating_duration_since(Instant::now());
-                    Box::pin(self.there(id, *kind, payload.clone(), left, call.is_repeatable())).await
+                    let timeout = deadline.saturating_duration_since(Instant::now());
+                    Box::pin(self.forward(id, *kind, payload.clone(), timeout, call.is_idempotent())).await
                 }
-                None => Err(Refusal::Elsewhere),
+                None => Err(LeaderError::Elsewhere),
             };
             match attempt {
-                Ok(answer) => return Ok(answer),
-                Err(Refusal::Failed(e)) => return Err(e),
-                Err(Refusal::Elsewhere) if begin.elapsed() >= LEADER_WAIT => return Err(Error::NoLeader),
-                Err(Refusal::Elsewhere) => tokio::time::sleep(RETRY_PAUSE).await,
+                Ok(response) => return Ok(response),
+                Err(LeaderError::Failed(e)) => return Err(e),
+                Err(LeaderError::Elsewhere) if started_at.elapsed() >= LEADER_WAIT => {
+                    return Err(Error::NoLeader);
+                }
+                Err(LeaderError::Elsewhere) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
 
     /// Does a call by `deadline`, if this member leads.
-    pub(super) async fn call_as_leader(&self, call: &Call, deadline: Instant) -> Result<Answer, Refusal> {
+    pub(super) async fn call_as_leader(
+        &self,
+        call: &Call,
+        deadline: Instant,
+    ) -> Result<CallResponse, LeaderError> {
         // All but writes are boxed, so that those do not carry their size along.
-        let asked: BoxFuture<'_, Result<Answer, Refusal>> = match call {
+        let pending: BoxFuture<'_, Result<CallResponse, LeaderError>> = match call {
             Call::Propose(proposal) => {
                 let _token = self.proposals.token();
-                return self.write_here(proposal, deadline).await;
+                return self.propose_as_leader(proposal, deadline).await;
             }
             Call::ReadIndex => Box::pin(async {
                 let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
-                Ok(Answer::Index(linearizer.read_log_id().index()))
+                Ok(CallResponse::Index(linearizer.read_log_id().index()))
             }),
-            Call::KeepAlive(id) => Box::pin(async { Ok(Answer::Lease(self.keep_alive_here(*id).await?)) }),
+            Call::KeepAlive(id) => {
+                Box::pin(async { Ok(CallResponse::Lease(self.keep_alive_as_leader(*id).await?)) })
+            }
             Call::TimeToLive(id) => Box::pin(async {
                 drop(self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await?);
-                let (granted_s, left_s) = self.lessor.time_to_live(*id).map_err(not_leading)?;
-                Ok(Answer::Time(granted_s, left_s))
+                let (granted_s, remaining_s) = self.lessor.time_to_live(*id).map_err(lessor_error)?;
+                Ok(CallResponse::TimeToLive(granted_s, remaining_s))
             }),
             Call::MembershipChange(change) => {
-                Box::pin(async { Ok(Answer::Member(self.change(change).await?)) })
+                Box::pin(async { Ok(CallResponse::Member(self.change_membership(change).await?)) })
             }
         };
-        tokio::time::timeout_at(deadline, asked).await.unwrap_or(Err(Refusal::Failed(Error::Timeout)))
+        tokio::time::timeout_at(deadline, pending).await.unwrap_or(Err(LeaderError::Failed(Error::Timeout)))
     }
 
     /// Has a command applied, unless some voter would not understand it, which the leader
     /// knows, or the disk is known to take nothing.
-    async fn write_here(&self, proposal: &Proposal, deadline: Instant) -> Result<Answer, Refusal> {
+    async fn propose_as_leader(
+        &self,
+        proposal: &Proposal,
+        deadline: Instant,
+    ) -> Result<CallResponse, LeaderError> {
         let level = proposal.command().level();
         if level > LEVEL_MIN && level > self.command_level() {
             return Err(Error::NotCapable.into());
@@ -258,13 +271,15 @@ impl Embedded {
             return Err(e.into());
         }
         let kib = u32::try_from(proposal.bytes().div_ceil(1024)).unwrap_or(u32::MAX).max(1);
-        let Ok(_room) = self.room.try_acquire_many(kib) else { return Err(Error::TooManyRequests.into()) };
+        let Ok(_permit) = self.write_permits.try_acquire_many(kib) else {
+            return Err(Error::TooManyRequests.into());
+        };
         let mut write = pin!(self.raft.client_write(proposal.clone()));
         loop {
             tokio::select! {
                 biased;
-                written = &mut write => return Ok(Answer::Reply(written?.data)),
-                () = self.rounds.next() => {}
+                written = &mut write => return Ok(CallResponse::Reply(written?.data)),
+                () = self.proposal_waker.next_tick() => {}
             }
             if let Some(e) = self.disk_health.error() {
                 return Err(Error::Io(format!("{e}; this write was under way and may yet be done")).into());
@@ -275,10 +290,10 @@ impl Embedded {
         }
     }
 
-    async fn keep_alive_here(&self, id: i64) -> Result<Lease, Refusal> {
+    async fn keep_alive_as_leader(&self, id: i64) -> Result<Lease, LeaderError> {
         // A leader that was replaced without knowing must not promise any time.
         drop(self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await?);
-        let lease = self.lessor.keep_alive(id).map_err(not_leading)?;
+        let lease = self.lessor.keep_alive(id).map_err(lessor_error)?;
         if self.store.lease_checkpoint(id) > 0 {
             // Else a restart would believe the checkpoint, which is shorter by now.
             let full = Command::LeaseCheckpoint { remaining: vec![(id, 0)] };
@@ -287,37 +302,37 @@ impl Embedded {
         Ok(lease)
     }
 
-    async fn there(
+    async fn forward(
         &self,
         leader: u64,
         kind: u8,
         payload: Bytes,
-        left: Duration,
-        is_repeatable: bool,
-    ) -> Result<Answer, Refusal> {
-        let Some(peers) = &self.peers else { return Err(Refusal::Elsewhere) };
-        match peers.request(leader, kind, payload, left).await {
-            Ok(answer) => decode_answer(answer),
-            Err(CallError::NotSent(_)) => Err(Refusal::Elsewhere),
-            Err(CallError::Lost) if is_repeatable => Err(Refusal::Elsewhere),
-            Err(CallError::Lost) => Err(Refusal::Failed(Error::LeaderChanged)),
-            Err(CallError::Timeout) => Err(Refusal::Failed(Error::Timeout)),
+        timeout: Duration,
+        is_idempotent: bool,
+    ) -> Result<CallResponse, LeaderError> {
+        let Some(peers) = &self.peers else { return Err(LeaderError::Elsewhere) };
+        match peers.request(leader, kind, payload, timeout).await {
+            Ok(response) => decode_response(response),
+            Err(CallError::NotSent(_)) => Err(LeaderError::Elsewhere),
+            Err(CallError::Lost) if is_idempotent => Err(LeaderError::Elsewhere),
+            Err(CallError::Lost) => Err(LeaderError::Failed(Error::LeaderChanged)),
+            Err(CallError::Timeout) => Err(LeaderError::Failed(Error::Timeout)),
         }
     }
 }
 
 /// The lessor knows last that this member leads.
-fn not_leading(e: Error) -> Refusal {
-    if e == Error::NoLeader { Refusal::Elsewhere } else { Refusal::Failed(e) }
+fn lessor_error(e: Error) -> LeaderError {
+    if e == Error::NoLeader { LeaderError::Elsewhere } else { LeaderError::Failed(e) }
 }
 
-fn decode_answer(payload: Bytes) -> Result<Answer, Refusal> {
-    let damaged = |e: DecodeError| Refusal::Failed(Error::Io(e.to_string()));
+fn decode_response(payload: Bytes) -> Result<CallResponse, LeaderError> {
+    let damaged = |e: DecodeError| LeaderError::Failed(Error::Io(e.to_string()));
     let mut reader = Reader::new("answer", payload);
     match reader.u8().map_err(damaged)? {
-        DONE => Answer::decode(&mut reader).map_err(damaged),
-        FAILED => Err(Refusal::Failed(answer::error(&mut reader).map_err(damaged)?)),
-        _ => Err(Refusal::Elsewhere),
+        DONE => CallResponse::decode(&mut reader).map_err(damaged),
+        FAILED => Err(LeaderError::Failed(answer::decode_error(&mut reader).map_err(damaged)?)),
+        _ => Err(LeaderError::Elsewhere),
     }
 }
 
@@ -346,17 +361,17 @@ mod tests {
             let (kind, payload) = call.encode();
             assert_eq!(format!("{:?}", Call::decode(kind, payload.into()).unwrap()), format!("{call:?}"));
         }
-        for answer in [
-            Answer::Index(4),
-            Answer::Lease(Lease { id: 1, ttl_s: 2 }),
-            Answer::Time(3, 4),
-            Answer::Member(member),
+        for response in [
+            CallResponse::Index(4),
+            CallResponse::Lease(Lease { id: 1, ttl_s: 2 }),
+            CallResponse::TimeToLive(3, 4),
+            CallResponse::Member(member),
         ] {
             let mut out = vec![DONE];
-            answer.encode(&mut out);
-            let Ok(decoded) = decode_answer(out.into()) else { panic!("not decoded") };
-            assert_eq!(format!("{decoded:?}"), format!("{answer:?}"));
+            response.encode(&mut out);
+            let Ok(decoded) = decode_response(out.into()) else { panic!("not decoded") };
+            assert_eq!(format!("{decoded:?}"), format!("{response:?}"));
         }
-        assert!(matches!(decode_answer(vec![ELSEWHERE].into()), Err(Refusal::Elsewhere)));
+        assert!(matches!(decode_response(vec![NOT_LEADER].into()), Err(LeaderError::Elsewhere)));
     }
 }

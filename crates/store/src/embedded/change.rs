@@ -13,8 +13,8 @@ use openraft::{
 };
 
 use super::{
-    Embedded, HAND_OVER_TIMEOUT, MemberInfo,
-    read::{Refusal, fatal_error},
+    Embedded, MemberInfo, TRANSFER_TIMEOUT,
+    read::{LeaderError, fatal_error},
 };
 use crate::{
     codec::{DecodeError, Reader, put_bytes, put_varint},
@@ -29,7 +29,7 @@ const PROMOTE_LAG_MAX: u64 = 256;
 /// How long ago a member may have been heard of to count as there.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(3);
 /// Longest time that telling a member of its removal takes.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
+const NOTIFY_REMOVED_TIMEOUT: Duration = Duration::from_secs(2);
 /// Leases in one checkpoint entry.
 const CHECKPOINT_LEASES: usize = 1_000;
 
@@ -106,7 +106,10 @@ type Changes = ChangeMembers<u64, Member>;
 
 impl Embedded {
     /// Does a change, if this member leads.
-    pub(super) async fn change(&self, change: &MembershipChange) -> Result<MemberInfo, Refusal> {
+    pub(super) async fn change_membership(
+        &self,
+        change: &MembershipChange,
+    ) -> Result<MemberInfo, LeaderError> {
         let id = match change {
             MembershipChange::Add { id, name, peer_address } => {
                 return self.add(*id, name, peer_address).await;
@@ -116,7 +119,7 @@ impl Embedded {
             | MembershipChange::MoveLeader(id) => *id,
             MembershipChange::Update { id, .. } | MembershipChange::Publish { id, .. } => *id,
         };
-        let members = self.members_now().await?;
+        let members = self.effective_members().await?;
         let found = members.iter().find(|member| member.id == id).ok_or(Error::MemberNotFound)?;
         match change {
             MembershipChange::Add { .. } => unreachable!("see above"),
@@ -131,24 +134,24 @@ impl Embedded {
                 if members.iter().any(|member| member.id != id && member.peer_address == *peer_address) {
                     return Err(Error::PeerUrlExists.into());
                 }
-                let member = Member { peer_address: peer_address.clone(), ..self.node_now(id).await? };
+                let member = Member { peer_address: peer_address.clone(), ..self.effective_node(id).await? };
                 self.set_node(id, member).await?;
             }
             MembershipChange::Publish { name, peer_address, client_urls, .. } => {
-                let known = self.node_now(id).await?;
+                let current = self.effective_node(id).await?;
                 let member = Member {
                     // A name that was given when the member was added stays.
-                    name: if name.is_empty() { known.name.clone() } else { name.clone() },
+                    name: if name.is_empty() { current.name.clone() } else { name.clone() },
                     peer_address: peer_address.clone(),
                     client_urls: client_urls.clone(),
-                    cluster: known.cluster,
+                    cluster: current.cluster,
                 };
-                if member != known {
+                if member != current {
                     self.set_node(id, member).await?;
                 }
             }
         }
-        let after = self.members_now().await?;
+        let after = self.effective_members().await?;
         Ok(after.into_iter().find(|member| member.id == id).unwrap_or_else(|| found.clone()))
     }
 
@@ -158,23 +161,23 @@ impl Embedded {
         metrics.membership_config.membership().get_node(&id).cloned().ok_or(Error::MemberNotFound)
     }
 
-    pub(super) async fn node_now(&self, id: u64) -> Result<Member, Error> {
+    pub(super) async fn effective_node(&self, id: u64) -> Result<Member, Error> {
         let node = self.raft.with_raft_state(move |state| {
             state.membership_state.effective().membership().get_node(&id).cloned()
         });
         node.await.map_err(fatal_error)?.ok_or(Error::MemberNotFound)
     }
 
-    pub(super) async fn set_node(&self, id: u64, member: Member) -> Result<(), Refusal> {
+    pub(super) async fn set_node(&self, id: u64, member: Member) -> Result<(), LeaderError> {
         self.reconfigure(Changes::SetNodes(BTreeMap::from([(id, member)])), true).await
     }
 
-    async fn reconfigure(&self, changes: Changes, retain: bool) -> Result<(), Refusal> {
-        self.raft.change_membership(changes, retain).await.map(drop).map_err(refused)
+    async fn reconfigure(&self, changes: Changes, retain: bool) -> Result<(), LeaderError> {
+        self.raft.change_membership(changes, retain).await.map(drop).map_err(membership_error)
     }
 
-    async fn add(&self, id: u64, name: &str, peer_address: &str) -> Result<MemberInfo, Refusal> {
-        let members = self.members_now().await?;
+    async fn add(&self, id: u64, name: &str, peer_address: &str) -> Result<MemberInfo, LeaderError> {
+        let members = self.effective_members().await?;
         if members.iter().any(|member| !peer_address.is_empty() && member.peer_address == peer_address) {
             return Err(Error::PeerUrlExists.into());
         }
@@ -188,7 +191,7 @@ impl Embedded {
             client_urls: Vec::new(),
             cluster: self.cluster_id(),
         };
-        self.raft.add_learner(id, member, false).await.map_err(refused)?;
+        self.raft.add_learner(id, member, false).await.map_err(membership_error)?;
         Ok(MemberInfo {
             id,
             name: name.to_owned(),
@@ -198,7 +201,7 @@ impl Embedded {
         })
     }
 
-    async fn promote(&self, member: &MemberInfo) -> Result<(), Refusal> {
+    async fn promote(&self, member: &MemberInfo) -> Result<(), LeaderError> {
         if !member.is_learner {
             return Err(Error::NotLearner.into());
         }
@@ -208,57 +211,58 @@ impl Embedded {
             let last = metrics.last_log_index.unwrap_or(0);
             matched.is_some_and(|id| id.index + PROMOTE_LAG_MAX >= last)
         };
-        if !in_sync || !self.healthy().contains(&member.id) {
+        if !in_sync || !self.healthy_members().contains(&member.id) {
             return Err(Error::LearnerNotReady.into());
         }
         self.reconfigure(Changes::AddVoterIds(BTreeSet::from([member.id])), true).await
     }
 
-    async fn remove(&self, member: &MemberInfo, members: &[MemberInfo]) -> Result<(), Refusal> {
+    async fn remove(&self, member: &MemberInfo, members: &[MemberInfo]) -> Result<(), LeaderError> {
         let id = member.id;
         if member.is_learner {
             self.reconfigure(Changes::RemoveNodes(BTreeSet::from([id])), false).await?;
-            self.say_farewell(id);
+            self.notify_removed(id);
             return Ok(());
         }
-        let healthy = self.healthy();
+        let healthy = self.healthy_members();
         let rest: Vec<u64> = members.iter().filter(|m| m.is_voter && m.id != id).map(|m| m.id).collect();
-        let there = rest.iter().filter(|id| healthy.contains(*id)).count();
-        if rest.is_empty() || there < rest.len() / 2 + 1 {
+        let healthy_count = rest.iter().filter(|id| healthy.contains(*id)).count();
+        if rest.is_empty() || healthy_count < rest.len() / 2 + 1 {
             return Err(Error::NotEnoughStarted.into());
         }
         if id == self.settings.node_id {
             // Whoever leads next takes this member out.
             let to = self.successor().ok_or(Error::NotEnoughStarted)?;
             self.transfer_leadership(to).await?;
-            return Err(Refusal::Elsewhere);
+            return Err(LeaderError::Elsewhere);
         }
         self.reconfigure(Changes::RemoveVoters(BTreeSet::from([id])), false).await?;
-        self.say_farewell(id);
+        self.notify_removed(id);
         Ok(())
     }
 
     /// Tells a member that it is none any more; it may also find out by itself.
-    fn say_farewell(&self, id: u64) {
+    fn notify_removed(&self, id: u64) {
         let Some(peers) = self.peers.clone() else { return };
         self.spawn(async move {
-            if let Err(e) = peers.request(id, wire::REMOVED, Vec::new(), FAREWELL_TIMEOUT).await {
+            if let Err(e) = peers.request(id, wire::REMOVED, Vec::new(), NOTIFY_REMOVED_TIMEOUT).await {
                 tracing::debug!(member = id, error = %e, "a removed member was not told");
             }
         });
     }
 
     /// Members that were heard of a short while ago, this one among them.
-    pub(super) fn healthy(&self) -> BTreeSet<u64> {
+    pub(super) fn healthy_members(&self) -> BTreeSet<u64> {
         let metrics = self.metrics.borrow_watched();
-        let heard = metrics.heartbeat.iter().flatten();
-        let heard = heard.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < HEALTHY_WITHIN));
-        heard.map(|(id, _)| *id).chain([self.settings.node_id]).collect()
+        let heartbeats = metrics.heartbeat.iter().flatten();
+        let heartbeats =
+            heartbeats.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < HEALTHY_WITHIN));
+        heartbeats.map(|(id, _)| *id).chain([self.settings.node_id]).collect()
     }
 
     /// Who shall lead when this member stops: the voter that is there and has most.
     pub(super) fn successor(&self) -> Option<u64> {
-        let healthy = self.healthy();
+        let healthy = self.healthy_members();
         let metrics = self.metrics.borrow_watched();
         let matched = metrics.replication.as_ref()?;
         let voters = metrics.membership_config.membership().voter_ids();
@@ -267,7 +271,7 @@ impl Embedded {
     }
 
     /// Makes `to` the leader. Leases keep their remaining time.
-    pub(super) async fn transfer_leadership(&self, to: u64) -> Result<(), Refusal> {
+    pub(super) async fn transfer_leadership(&self, to: u64) -> Result<(), LeaderError> {
         for remaining in self.lessor.checkpoint(Duration::ZERO).chunks(CHECKPOINT_LEASES) {
             let command = Command::LeaseCheckpoint { remaining: remaining.to_vec() };
             self.raft.client_write(Proposal::new(command)).await?;
@@ -279,9 +283,9 @@ impl Embedded {
                 Error::Closed
             },
         )?;
-        let mine = self.settings.node_id;
-        let moved = metrics.wait_until(|metrics| metrics.current_leader.is_some_and(|id| id != mine));
-        match tokio::time::timeout(HAND_OVER_TIMEOUT, moved).await {
+        let own_id = self.settings.node_id;
+        let moved = metrics.wait_until(|metrics| metrics.current_leader.is_some_and(|id| id != own_id));
+        match tokio::time::timeout(TRANSFER_TIMEOUT, moved).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Error::Closed.into()),
             Err(_) => Err(Error::Timeout.into()),
@@ -301,12 +305,12 @@ fn fresh_id(peer_address: &str, members: &[MemberInfo]) -> u64 {
     }
 }
 
-fn refused(e: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Refusal {
+fn membership_error(e: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> LeaderError {
     match e {
         RaftError::APIError(ClientWriteError::ChangeMembershipError(e)) => match e {
             // It goes on as soon as the other change is done.
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
-                Refusal::Elsewhere
+                LeaderError::Elsewhere
             }
             ChangeMembershipError::LearnerNotFound(_) => Error::MemberNotFound.into(),
             ChangeMembershipError::EmptyMembership(_) => Error::NotEnoughStarted.into(),
@@ -340,7 +344,7 @@ mod tests {
             change.encode(&mut out);
             let mut reader = Reader::new("change", out.into());
             assert_eq!(MembershipChange::decode(&mut reader).unwrap(), change);
-            reader.end().unwrap();
+            reader.expect_end().unwrap();
         }
     }
 }

@@ -5,9 +5,9 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 
 use super::{
     Embedded,
-    call::{Answer, Call},
+    call::{Call, CallResponse},
     leader_tasks,
-    read::unexpected,
+    read::unexpected_response,
 };
 use crate::{
     check,
@@ -29,8 +29,8 @@ impl Embedded {
         }
         self.check_quota(&request).await?;
         match self.call_leader(Call::Propose(Proposal::new(Command::Txn(request)))).await? {
-            Answer::Reply(Reply::Txn(result)) => result,
-            _ => Err(unexpected()),
+            CallResponse::Reply(Reply::Txn(result)) => result,
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -38,11 +38,11 @@ impl Embedded {
         if !check::is_serializable(&request) {
             self.linearize().await?;
         }
-        self.off_thread(move |store| store.read_txn(&request)).await
+        self.run_blocking(move |store| store.read_txn(&request)).await
     }
 
     /// Begins a watch for which no more than `limits` may wait.
-    pub(crate) fn watch_within(
+    pub(crate) fn watch_with_limits(
         &self,
         request: WatchRequest,
         limits: QueueLimits,
@@ -57,7 +57,7 @@ impl Embedded {
         let (watcher, stream) = Watcher::new(request, limits);
         if start > 0 && start <= meta.revision {
             self.spawn(leader_tasks::catch_up(self.store.clone(), watcher, start));
-        } else if let Some(behind) = self.store.hub().join(watcher, start, meta.revision) {
+        } else if let Some(behind) = self.store.hub().register(watcher, start, meta.revision) {
             self.spawn(leader_tasks::catch_up(self.store.clone(), behind, start));
         }
         Ok(stream)
@@ -75,7 +75,7 @@ impl Kv for Embedded {
             match request.range {
                 KeyRange::Key(_) => self.store.range(&request),
                 // That may take long, and the thread is others' too.
-                _ => self.off_thread(move |store| store.range(&request)).await,
+                _ => self.run_blocking(move |store| store.range(&request)).await,
             }
         })
     }
@@ -85,13 +85,13 @@ impl Kv for Embedded {
     }
 
     fn watch(&self, request: WatchRequest) -> BoxFuture<'_, Result<WatchStream, Error>> {
-        Box::pin(async move { self.watch_within(request, QueueLimits::default()) })
+        Box::pin(async move { self.watch_with_limits(request, QueueLimits::default()) })
     }
 
     fn watch_progress(&self, group: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_open()?;
-            self.store.hub().progress_of(group);
+            self.store.hub().send_group_progress(group);
             Ok(())
         })
     }
@@ -105,7 +105,7 @@ impl Kv for Embedded {
             self.check_quota_for(0).await?;
             match self.propose(Command::LeaseGrant { id, ttl_s: ttl_s.max(1) }).await? {
                 Reply::Lease(result) => result,
-                _ => Err(unexpected()),
+                _ => Err(unexpected_response()),
             }
         })
     }
@@ -115,7 +115,7 @@ impl Kv for Embedded {
             self.check_open()?;
             match self.propose(Command::LeaseRevoke { id }).await? {
                 Reply::Done(result) => result,
-                _ => Err(unexpected()),
+                _ => Err(unexpected_response()),
             }
         })
     }
@@ -151,7 +151,7 @@ impl Kv for Embedded {
             self.check_open()?;
             match self.propose(Command::Compact { revision }).await? {
                 Reply::Done(result) => result,
-                _ => Err(unexpected()),
+                _ => Err(unexpected_response()),
             }
         })
     }

@@ -36,7 +36,7 @@ pub(crate) async fn purge(raft: RaftHandle, store: Arc<Store>, log: Log) {
     while durable.changed().await.is_ok() {
         let mut purged = raft.trigger().snapshot().await;
         let file = durable.borrow_and_update().map_or(0, |id| id.index);
-        if let Some(upto) = log.too_much_until().map(|upto| upto.min(file)).filter(|upto| *upto > 0) {
+        if let Some(upto) = log.size_limit_purge_index().map(|upto| upto.min(file)).filter(|upto| *upto > 0) {
             purged = purged.and(raft.trigger().purge_log(upto).await);
         }
         if let Err(e) = purged {
@@ -53,7 +53,7 @@ pub(crate) async fn flush(store: Arc<Store>, log: Log) {
     loop {
         tokio::time::sleep(RETRY_INTERVAL).await;
         log.retry();
-        if !store.has_trouble() && Instant::now() < next {
+        if !store.has_disk_error() && Instant::now() < next {
             continue;
         }
         next = Instant::now() + FLUSH_INTERVAL;
@@ -81,7 +81,7 @@ pub(crate) async fn catch_up(store: Arc<Store>, mut watcher: Watcher, mut from: 
         }
         from = history.next;
         if history.is_complete {
-            match store.hub().join(watcher, from, 0) {
+            match store.hub().register(watcher, from, 0) {
                 None => return,
                 Some(behind) => watcher = behind,
             }
@@ -141,7 +141,7 @@ impl LeaderTasks {
             if now >= self.next_progress {
                 self.next_progress = now + PROGRESS_INTERVAL;
                 if self.store.hub().wants_progress() {
-                    self.store.hub().progress();
+                    self.store.hub().send_progress();
                 }
             }
         }

@@ -8,7 +8,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
     Embedded,
-    read::{propose, unexpected},
+    read::{propose, unexpected_response},
 };
 use crate::{
     auto_compaction::{AutoCompaction, AutoCompactor},
@@ -55,7 +55,7 @@ impl Embedded {
         let Alarm { member, kind } = alarm;
         match self.propose(Command::Alarm { member, kind, raised }).await? {
             Reply::Done(result) => result,
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -113,7 +113,7 @@ impl Embedded {
     /// [`Error::Io`] when there is no room for the copy, in which case nothing changes.
     pub async fn defragment(&self) -> Result<(), Error> {
         self.check_open()?;
-        self.off_thread(|store| store.defragment().map_err(io_error)).await
+        self.run_blocking(|store| store.defragment().map_err(io_error)).await
     }
 
     /// One number for what the store holds up to `revision` (0 for the newest): equal on all
@@ -123,7 +123,7 @@ impl Embedded {
     /// [`Error::Compacted`], [`Error::FutureRevision`].
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
         self.check_open()?;
-        self.off_thread(move |store| store.hash_kv(revision)).await
+        self.run_blocking(move |store| store.hash_kv(revision)).await
     }
 
     /// One number for everything that the store holds, leases included.
@@ -132,7 +132,7 @@ impl Embedded {
     /// [`Error::Io`].
     pub async fn hash(&self) -> Result<HashKv, Error> {
         self.check_open()?;
-        self.off_thread(|store| store.hash_all()).await
+        self.run_blocking(|store| store.hash_all()).await
     }
 
     /// Compacts, and returns only when this member's file holds no more than it has to.
@@ -141,7 +141,7 @@ impl Embedded {
     /// Those of [`Kv::compact`], and [`Error::Io`].
     pub async fn compact_physically(&self, revision: i64) -> Result<(), Error> {
         self.compact(revision).await?;
-        self.off_thread(|store| store.flush_all().map_err(io_error)).await
+        self.run_blocking(|store| store.flush_all().map_err(io_error)).await
     }
 
     /// Begins a snapshot of everything that is applied now.
@@ -151,7 +151,7 @@ impl Embedded {
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
         self.check_open()?;
         let permit = self.snapshots.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)?;
-        self.off_thread(|store| store.flush_all().map_err(io_error)).await?;
+        self.run_blocking(|store| store.flush_all().map_err(io_error)).await?;
         snapshot::send(self.store.view(), permit).await
     }
 
@@ -161,11 +161,11 @@ impl Embedded {
     /// When the store fails or the file cannot be written.
     pub async fn save_snapshot(&self, path: &std::path::Path) -> Result<SnapshotInfo, SnapshotError> {
         let snapshot = self.snapshot().await.map_err(SnapshotError::Store)?;
-        snapshot::save(ReceiverStream::new(snapshot.pieces), path).await
+        snapshot::save(ReceiverStream::new(snapshot.chunks), path).await
     }
 
     /// Does what may take long where it holds up nobody.
-    pub(crate) async fn off_thread<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
@@ -187,7 +187,7 @@ pub(crate) async fn auto_compact(
         let now = clock.now();
         clock.sleep_until(now + compactor.interval()).await;
         let Some(revision) = compactor.observe(clock.now(), store.revision()) else { continue };
-        if !leads(&raft) || revision <= store.meta().compact_revision {
+        if !is_leader(&raft) || revision <= store.meta().compact_revision {
             continue;
         }
         match propose(&raft, Command::Compact { revision }).await {
@@ -200,6 +200,6 @@ pub(crate) async fn auto_compact(
     }
 }
 
-fn leads(raft: &RaftHandle) -> bool {
+fn is_leader(raft: &RaftHandle) -> bool {
     raft.metrics().borrow_watched().state == ServerState::Leader
 }

@@ -10,9 +10,9 @@ use tokio::sync::watch;
 
 use super::{
     Embedded,
-    call::{Answer, Call},
+    call::{Call, CallResponse},
     change::MembershipChange,
-    read::{fatal_error, unexpected},
+    read::{fatal_error, unexpected_response},
 };
 use crate::{
     kv::Error,
@@ -102,12 +102,13 @@ impl Embedded {
     /// Everybody in the cluster, by id, as far as this member knows.
     #[must_use]
     pub fn members(&self) -> Vec<MemberInfo> {
-        infos(self.metrics.borrow_watched().membership_config.membership())
+        member_infos(self.metrics.borrow_watched().membership_config.membership())
     }
 
     /// The same as of now, where [`Self::members`] may be an instant behind.
-    pub(super) async fn members_now(&self) -> Result<Vec<MemberInfo>, Error> {
-        let infos = self.raft.with_raft_state(|state| infos(state.membership_state.effective().membership()));
+    pub(super) async fn effective_members(&self) -> Result<Vec<MemberInfo>, Error> {
+        let infos =
+            self.raft.with_raft_state(|state| member_infos(state.membership_state.effective().membership()));
         infos.await.map_err(fatal_error)
     }
 
@@ -125,7 +126,7 @@ impl Embedded {
     /// Whether no other member can have acknowledged a write that this one has not applied: it leads,
     /// has applied something of its own term, and knows nobody else. Another is made a voter only after
     /// the metrics, which are read here, have shown it as a learner.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(super) fn is_sole_member(&self) -> bool {
         let metrics = self.metrics.borrow_watched();
         let applied = metrics.last_applied.as_ref().map(|id| *id.leader_id);
         metrics.running_state.is_ok()
@@ -151,7 +152,7 @@ impl Embedded {
         peer_address: &str,
     ) -> Result<MemberInfo, Error> {
         let (name, peer_address) = (name.to_owned(), peer_address.to_owned());
-        self.ask_change(MembershipChange::Add { id: id.unwrap_or(0), name, peer_address }).await
+        self.request_change(MembershipChange::Add { id: id.unwrap_or(0), name, peer_address }).await
     }
 
     /// Makes a learner a voter.
@@ -160,7 +161,7 @@ impl Embedded {
     /// [`Error::LearnerNotReady`] while it lags, [`Error::MemberNotFound`],
     /// [`Error::NotLearner`], and those of consensus.
     pub async fn member_promote(&self, id: u64) -> Result<(), Error> {
-        self.ask_change(MembershipChange::Promote(id)).await.map(drop)
+        self.request_change(MembershipChange::Promote(id)).await.map(drop)
     }
 
     /// Takes a member out of the cluster, for good: it cannot come back under this id.
@@ -169,7 +170,7 @@ impl Embedded {
     /// [`Error::NotEnoughStarted`] if those that remain could not decide anything,
     /// [`Error::MemberNotFound`], and those of consensus.
     pub async fn member_remove(&self, id: u64) -> Result<(), Error> {
-        match self.ask_change(MembershipChange::Remove(id)).await {
+        match self.request_change(MembershipChange::Remove(id)).await {
             // The leader removes itself by having another one do it, which may have been done
             // when this member asks again.
             Err(Error::MemberNotFound) if id == self.settings.node_id => Ok(()),
@@ -182,7 +183,7 @@ impl Embedded {
     /// # Errors
     /// [`Error::MemberNotFound`], [`Error::PeerUrlExists`], and those of consensus.
     pub async fn member_update(&self, id: u64, peer_address: &str) -> Result<(), Error> {
-        self.ask_change(MembershipChange::Update { id, peer_address: peer_address.to_owned() })
+        self.request_change(MembershipChange::Update { id, peer_address: peer_address.to_owned() })
             .await
             .map(drop)
     }
@@ -193,7 +194,7 @@ impl Embedded {
     /// [`Error::BadLeaderTransferee`] if it does not vote, [`Error::MemberNotFound`],
     /// [`Error::Timeout`] if it does not take over.
     pub async fn move_leader(&self, to: u64) -> Result<(), Error> {
-        self.ask_change(MembershipChange::MoveLeader(to)).await.map(drop)
+        self.request_change(MembershipChange::MoveLeader(to)).await.map(drop)
     }
 
     /// Waits until this member is part of the cluster, somebody leads it, and this member
@@ -201,7 +202,7 @@ impl Embedded {
     ///
     /// # Errors
     /// [`Error::Timeout`], [`Error::MemberRemoved`], [`Error::Closed`].
-    pub async fn ready(&self, within: Duration) -> Result<(), Error> {
+    pub async fn ready(&self, timeout: Duration) -> Result<(), Error> {
         let ready = async {
             loop {
                 match self.linearize().await {
@@ -210,14 +211,14 @@ impl Embedded {
                 }
             }
         };
-        tokio::time::timeout(within, ready).await.unwrap_or(Err(Error::Timeout))
+        tokio::time::timeout(timeout, ready).await.unwrap_or(Err(Error::Timeout))
     }
 
-    async fn ask_change(&self, change: MembershipChange) -> Result<MemberInfo, Error> {
+    async fn request_change(&self, change: MembershipChange) -> Result<MemberInfo, Error> {
         self.check_open()?;
         match self.call(Call::MembershipChange(change)).await? {
-            Answer::Member(member) => Ok(member),
-            _ => Err(unexpected()),
+            CallResponse::Member(member) => Ok(member),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -226,15 +227,15 @@ impl Embedded {
     fn observe(&self) -> (ServerState, u64) {
         let metrics = self.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        let mine = self.settings.node_id;
+        let own_id = self.settings.node_id;
         let mut role = match metrics.state {
             ServerState::Leader => Role::Leader,
-            _ if membership.voter_ids().any(|id| id == mine) => Role::Voter,
-            _ if membership.get_node(&mine).is_some() => Role::Learner,
+            _ if membership.voter_ids().any(|id| id == own_id) => Role::Voter,
+            _ if membership.get_node(&own_id).is_some() => Role::Learner,
             _ => Role::Waiting,
         };
         if let Some(peers) = &self.peers {
-            for (id, member) in membership.nodes().filter(|(id, _)| **id != mine) {
+            for (id, member) in membership.nodes().filter(|(id, _)| **id != own_id) {
                 peers.set_address(*id, &member.peer_address);
             }
             if let Some(cluster) = membership.nodes().map(|(_, member)| member.cluster).max()
@@ -257,7 +258,7 @@ impl Embedded {
     }
 }
 
-fn infos(membership: &Membership) -> Vec<MemberInfo> {
+fn member_infos(membership: &Membership) -> Vec<MemberInfo> {
     let info = membership.nodes().map(|(id, member)| {
         let is_voter = membership.voter_ids().any(|voter| voter == *id);
         MemberInfo {
@@ -273,7 +274,7 @@ fn infos(membership: &Membership) -> Vec<MemberInfo> {
 }
 
 /// Follows who leads: the leader ends leases, and nobody else.
-pub(super) async fn follow(node: Weak<Embedded>) {
+pub(super) async fn track_leadership(node: Weak<Embedded>) {
     let Some(first) = node.upgrade() else { return };
     let (mut metrics, mut removed) =
         (first.raft.metrics(), first.peers.as_ref().map(|peers| peers.removed()));
@@ -326,7 +327,7 @@ pub(super) async fn publish(node: Weak<Embedded>, change: MembershipChange) {
             if same_name && known.peer_address == *peer_address && known.client_urls == *client_urls {
                 return;
             }
-            if let Err(e) = this.ask_change(change.clone()).await {
+            if let Err(e) = this.request_change(change.clone()).await {
                 tracing::debug!(error = %e, "the cluster does not know yet what this member is");
             }
         }
@@ -336,10 +337,10 @@ pub(super) async fn publish(node: Weak<Embedded>, change: MembershipChange) {
 }
 
 /// What a member that has peers does as long as it is open.
-pub(super) fn begin(node: &Arc<Embedded>, member: Member) {
+pub(super) fn spawn_tasks(node: &Arc<Embedded>, member: Member) {
     if let Some(peers) = node.peers.clone() {
         node.spawn(crate::peer::server::serve(peers, Arc::downgrade(node)));
-        node.spawn(follow(Arc::downgrade(node)));
+        node.spawn(track_leadership(Arc::downgrade(node)));
     }
     let Member { name, peer_address, client_urls, .. } = member;
     let id = node.settings.node_id;

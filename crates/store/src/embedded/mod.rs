@@ -47,13 +47,13 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// [`Error::NoLeader`](crate::Error::NoLeader), and nothing was done.
 pub const LEADER_WAIT: Duration = Duration::from_secs(3);
 /// How long a request rests before it asks again who leads.
-const RETRY_PAUSE: Duration = Duration::from_millis(15);
+const RETRY_DELAY: Duration = Duration::from_millis(15);
 /// Longest time that a leader waits for another member to take over.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(1_500);
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Longest time that a leader that stops waits for the writes that it began.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest time that opening waits for leadership.
-const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
+const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Most KiB of writes under way at a leader, each counted as at least one. Beyond it:
 /// [`Error::TooManyRequests`](crate::Error::TooManyRequests).
 const WRITES_KIB_MAX: usize = 64 * 1024;
@@ -80,9 +80,9 @@ pub struct Embedded {
     progress: watch::Sender<Progress>,
     /// Writes under way at this member as the leader.
     proposals: TaskTracker,
-    rounds: Arc<call::ProposalWaker>,
+    proposal_waker: Arc<call::ProposalWaker>,
     /// KiB that they may still have; see [`WRITES_KIB_MAX`].
-    room: Semaphore,
+    write_permits: Semaphore,
     /// Nothing new is begun.
     stopping: AtomicBool,
     closing: CancellationToken,
@@ -98,7 +98,7 @@ pub(crate) struct Settings {
     /// Nothing is to be found again.
     pub(crate) ephemeral: bool,
     /// How long after it heard of a majority a leader is sure that there is no other.
-    pub(crate) sure_for: Duration,
+    pub(crate) leader_lease: Duration,
     pub(crate) quota_bytes: u64,
 }
 

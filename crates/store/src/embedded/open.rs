@@ -22,12 +22,12 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    DRAIN_TIMEOUT, ELECTION_TIMEOUT_DEFAULT, Embedded, EmbeddedConfig, HAND_OVER_TIMEOUT, HEARTBEAT_DEFAULT,
-    LEAD_TIMEOUT, PURGE_TIMEOUT, PeerConfig, Settings, Storage, WRITES_KIB_MAX,
+    DRAIN_TIMEOUT, ELECTION_TIMEOUT_DEFAULT, Embedded, EmbeddedConfig, HEARTBEAT_DEFAULT, LEADERSHIP_TIMEOUT,
+    PURGE_TIMEOUT, PeerConfig, Settings, Storage, TRANSFER_TIMEOUT, WRITES_KIB_MAX,
     leader_tasks::{self, LeaderTasks},
     maintenance::{self, SNAPSHOTS_MAX},
     members,
-    read::ended,
+    read::raft_stopped,
 };
 use crate::{
     datadir::{DataDir, LOG_FILE, OpenError, STATE_FILE},
@@ -37,7 +37,7 @@ use crate::{
     lessor::Lessor,
     mvcc::{
         disk::Disk,
-        store::{Flushing, Store},
+        store::{FlushMode, Store},
     },
     peer::{network::Network, pool::Peers},
     raft::{
@@ -45,12 +45,12 @@ use crate::{
         log::{LOG_ENTRIES_KEPT, Log},
         runtime,
     },
-    state_machine::Machine,
+    state_machine::StateMachine,
 };
 
 /// Why a state without its log is not opened: it would vote and lead against what it had
 /// promised, and lack what it had acknowledged.
-const LOG_GONE: &str = "the log is gone, with writes that were acknowledged; restore a snapshot, or let this \
+const LOG_MISSING: &str = "the log is gone, with writes that were acknowledged; restore a snapshot, or let this \
                         master join the others anew";
 
 impl Embedded {
@@ -62,17 +62,17 @@ impl Embedded {
     pub fn open(config: EmbeddedConfig) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
         // Compiled here, not in each crate that awaits it.
         match config.seed {
-            Some(seed) => Box::pin(runtime::seeded(seed, Self::open_files(config))),
-            None => Box::pin(Self::open_files(config)),
+            Some(seed) => Box::pin(runtime::seeded(seed, Self::open_inner(config))),
+            None => Box::pin(Self::open_inner(config)),
         }
     }
 
-    async fn open_files(config: EmbeddedConfig) -> Result<Arc<Self>, OpenError> {
+    async fn open_inner(config: EmbeddedConfig) -> Result<Arc<Self>, OpenError> {
         let settings = Settings {
             node_id: config.node_id,
             // Memory cannot block.
             inline: config.inline || matches!(config.storage, Storage::Memory),
-            sure_for: config.peers.as_ref().map_or(Duration::MAX, |peers| peers.election_timeout.0),
+            leader_lease: config.peers.as_ref().map_or(Duration::MAX, |peers| peers.election_timeout.0),
             ephemeral: matches!(config.storage, Storage::Memory),
             quota_bytes: config.quota_bytes,
         };
@@ -83,24 +83,24 @@ impl Embedded {
         let disk_health = DiskHealth::default();
         let lock = dir.as_deref().map(DataDir::open).transpose()?;
         let (log, disk) =
-            files(config.storage, config.cache_bytes, settings.inline, disk_health.clone()).await?;
+            open_storage(config.storage, config.cache_bytes, settings.inline, disk_health.clone()).await?;
         let failed =
             |file: &str, fault: Fault| open_error(dir.as_deref().unwrap_or("".as_ref()).join(file), fault);
         let log = log.map_err(|e| failed(LOG_FILE, e))?;
         let disk = disk.map_err(|e| failed(STATE_FILE, e))?;
         let lessor = Arc::new(Lessor::new(config.clock.clone()));
-        let flushing = Flushing { inline: settings.inline, ephemeral: settings.ephemeral };
-        let store = Store::new(disk, lessor.clone(), flushing, disk_health.clone())
+        let flush_mode = FlushMode { inline: settings.inline, ephemeral: settings.ephemeral };
+        let store = Store::new(disk, lessor.clone(), flush_mode, disk_health.clone())
             .map_err(|e| failed(STATE_FILE, e))?;
         let is_new = log.is_new();
         if is_new && store.meta().applied.is_some() {
             let path = dir.as_deref().unwrap_or("".as_ref()).join(LOG_FILE);
-            return Err(OpenError::Damaged { path, why: LOG_GONE.into() });
+            return Err(OpenError::Damaged { path, reason: LOG_MISSING.into() });
         }
         let peers = config.peers.as_ref().map(|to| Peers::new(config.node_id, to.net.clone()));
         let network = Network { peers: peers.clone(), inline: settings.inline };
         let raft_config = raft_config(config.peers.as_ref())?;
-        let machine = Machine::new(store.clone());
+        let machine = StateMachine::new(store.clone());
         let raft = Raft::new(config.node_id, Arc::new(raft_config), network, log.clone(), machine).await;
         let raft = raft.map_err(|e| OpenError::Raft(e.to_string()))?;
         let this = Arc::new(Self {
@@ -116,8 +116,8 @@ impl Embedded {
             disk_health,
             progress: watch::Sender::default(),
             proposals: TaskTracker::new(),
-            rounds: Arc::default(),
-            room: Semaphore::new(WRITES_KIB_MAX),
+            proposal_waker: Arc::default(),
+            write_permits: Semaphore::new(WRITES_KIB_MAX),
             stopping: AtomicBool::new(false),
             closing: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -129,15 +129,15 @@ impl Embedded {
             client_urls: config.client_urls,
             cluster: 0,
         };
-        let is_first = is_new && !config.join;
-        if is_first {
+        let is_bootstrap = is_new && !config.join;
+        if is_bootstrap {
             member.cluster = runtime::random().max(1);
             let members = BTreeMap::from([(this.settings.node_id, member.clone())]);
             this.raft.initialize(members).await.map_err(|e| OpenError::Raft(e.to_string()))?;
         }
-        members::begin(&this, member);
-        this.lead_alone(is_first).await?;
-        this.begin_duties();
+        members::spawn_tasks(&this, member);
+        this.elect_if_sole_voter(is_bootstrap).await?;
+        this.spawn_background_tasks();
         if let Some(mode) = config.auto_compaction {
             this.spawn(maintenance::auto_compact(
                 mode,
@@ -151,11 +151,11 @@ impl Embedded {
 
     /// If this member is the only voter: leads, and waits until everything in its log is
     /// applied. Others wait for nobody, since who they wait for may be opened after them.
-    async fn lead_alone(&self, is_first: bool) -> Result<(), OpenError> {
+    async fn elect_if_sole_voter(&self, is_bootstrap: bool) -> Result<(), OpenError> {
         let failed = |e: &dyn Display| OpenError::Raft(e.to_string());
-        let members = self.members_now().await.map_err(|e| failed(&e))?;
+        let members = self.effective_members().await.map_err(|e| failed(&e))?;
         let voters: Vec<u64> = members.iter().filter(|m| m.is_voter).map(|m| m.id).collect();
-        if !is_first && voters != [self.settings.node_id] {
+        if !is_bootstrap && voters != [self.settings.node_id] {
             if self.peers.is_none() {
                 let n = voters.len();
                 return Err(OpenError::Raft(format!(
@@ -164,18 +164,18 @@ impl Embedded {
             }
             return Ok(());
         }
-        if !is_first {
+        if !is_bootstrap {
             self.raft.trigger().elect(false).await.map_err(|e| failed(&e))?;
         }
         self.raft
-            .wait(Some(LEAD_TIMEOUT))
+            .wait(Some(LEADERSHIP_TIMEOUT))
             .state(ServerState::Leader, "open")
             .await
             .map_err(|e| failed(&e))?;
         // The new term's first entry comes after everything in the log.
         self.linearize().await.map_err(|e| failed(&e))?;
         self.store.promote_lessor();
-        let known = self.node_now(self.settings.node_id).await.map_err(|e| failed(&e))?;
+        let known = self.effective_node(self.settings.node_id).await.map_err(|e| failed(&e))?;
         if known.cluster == 0 {
             // Format 1 knew no clusters.
             let named = Member { cluster: runtime::random().max(1), ..known };
@@ -185,10 +185,10 @@ impl Embedded {
         Ok(())
     }
 
-    fn begin_duties(&self) {
+    fn spawn_background_tasks(&self) {
         let (raft, store) = (self.raft.clone(), self.store.clone());
-        self.spawn(async move { store.hub().end_all(&ended(&raft).await, None) });
-        self.spawn(self.rounds.clone().run());
+        self.spawn(async move { store.hub().end_all(&raft_stopped(&raft).await, None) });
+        self.spawn(self.proposal_waker.clone().run());
         self.spawn(leader_tasks::purge(self.raft.clone(), self.store.clone(), self.log.clone()));
         self.spawn(LeaderTasks::new(&self.raft, &self.store, &self.lessor, &self.clock).run());
         if self.settings.inline && !self.settings.ephemeral {
@@ -213,17 +213,17 @@ impl Embedded {
     /// called more than once.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         // Compiled here, not in each crate that awaits it.
-        Box::pin(self.end())
+        Box::pin(self.shutdown_inner())
     }
 
-    async fn end(&self) {
+    async fn shutdown_inner(&self) {
         self.stopping.store(true, Ordering::Release);
         if let Some(peers) = self.peers.clone().filter(|_| !self.closing.is_cancelled()) {
-            self.step_aside().await;
-            peers.leave().await;
+            self.step_down().await;
+            peers.drain().await;
         }
         self.closing.cancel();
-        self.disk_health.give_up();
+        self.disk_health.shut_down();
         self.tasks.close();
         self.tasks.wait().await;
         if let Some(peers) = &self.peers {
@@ -236,19 +236,19 @@ impl Embedded {
         if let Err(e) = self.raft.shutdown().await {
             tracing::error!(error = %e, "consensus did not end cleanly");
         }
-        let ending = self.ending();
-        if let Err(e) = blocking(self.settings.inline, move || ending.close()).await {
+        let teardown = self.teardown();
+        if let Err(e) = blocking(self.settings.inline, move || teardown.close()).await {
             tracing::error!(error = %e, "closing the store failed");
         }
     }
 
     /// Lets another member lead, so that nobody has to wait until this one is missed, and
     /// waits for the writes that began here.
-    async fn step_aside(&self) {
-        let leads = self.leader() == Some(self.settings.node_id);
-        if let Some(to) = self.successor().filter(|_| leads) {
+    async fn step_down(&self) {
+        let is_leader = self.leader() == Some(self.settings.node_id);
+        if let Some(to) = self.successor().filter(|_| is_leader) {
             // The others may stop as well, and decide nothing any more.
-            match timeout(HAND_OVER_TIMEOUT, self.transfer_leadership(to)).await {
+            match timeout(TRANSFER_TIMEOUT, self.transfer_leadership(to)).await {
                 Ok(Ok(())) => {}
                 failed => tracing::warn!(to, ?failed, "leadership was not handed over"),
             }
@@ -278,20 +278,20 @@ impl Embedded {
         purged.map(drop).map_err(|e| e.to_string())
     }
 
-    fn ending(&self) -> Ending {
-        Ending { store: self.store.clone(), log: self.log.clone(), lock: self.lock.lock().take() }
+    fn teardown(&self) -> Teardown {
+        Teardown { store: self.store.clone(), log: self.log.clone(), lock: self.lock.lock().take() }
     }
 }
 
 /// What is left of a store that no longer serves. The directory stays locked until its
 /// files are closed.
-struct Ending {
+struct Teardown {
     store: Arc<Store>,
     log: Log,
     lock: Option<DataDir>,
 }
 
-impl Ending {
+impl Teardown {
     fn close(self) {
         if let Err(fault) = self.store.close() {
             tracing::error!(%fault, "{STATE_FILE} was not written; the log still has it");
@@ -306,20 +306,20 @@ impl Drop for Embedded {
     /// The files are closed in the background, as soon as consensus has ended.
     fn drop(&mut self) {
         self.closing.cancel();
-        self.disk_health.give_up();
+        self.disk_health.shut_down();
         if let Some(peers) = &self.peers {
             peers.close();
         }
-        let ending = self.ending();
+        let teardown = self.teardown();
         let (raft, inline) = (self.raft.clone(), self.settings.inline);
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(async move {
                 if let Err(e) = raft.shutdown().await {
                     tracing::debug!(error = %e, "consensus had ended already");
                 }
-                drop(blocking(inline, move || ending.close()).await);
+                drop(blocking(inline, move || teardown.close()).await);
             })),
-            Err(_) => ending.close(),
+            Err(_) => teardown.close(),
         }
     }
 }
@@ -330,7 +330,7 @@ fn open_error(path: PathBuf, fault: Fault) -> OpenError {
             OpenError::NotWritable { path, source }
         }
         redb::Error::DatabaseAlreadyOpen => OpenError::Locked { path, holder: "another process".into() },
-        other => OpenError::Damaged { path, why: other.to_string() },
+        other => OpenError::Damaged { path, reason: other.to_string() },
     }
 }
 
@@ -338,7 +338,7 @@ type Files = (Result<Log, Fault>, Result<Disk, Fault>);
 
 /// Opens both files at the same time: each costs an fsync or two when it is new, and a
 /// check when it was not closed.
-async fn files(
+async fn open_storage(
     storage: Storage,
     cache_bytes: usize,
     inline: bool,

@@ -8,7 +8,7 @@ use openraft::{
 
 use super::{
     Embedded, REQUEST_TIMEOUT,
-    call::{Answer, Call},
+    call::{Call, CallResponse},
 };
 use crate::{
     command::{Command, Proposal, Reply},
@@ -19,20 +19,20 @@ use crate::{
 
 /// Why a call was not done here.
 #[derive(Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum LeaderError {
     /// Nothing was done, since somebody else leads, or nobody.
     Elsewhere,
     /// It failed.
     Failed(Error),
 }
 
-impl From<Error> for Refusal {
+impl From<Error> for LeaderError {
     fn from(e: Error) -> Self {
         Self::Failed(e)
     }
 }
 
-impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for Refusal {
+impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for LeaderError {
     fn from(e: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Self {
         match e {
             RaftError::Fatal(fatal) => Self::Failed(fatal_error(fatal)),
@@ -43,7 +43,7 @@ impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for Refusal {
     }
 }
 
-impl From<RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> for Refusal {
+impl From<RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> for LeaderError {
     fn from(e: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> Self {
         match e {
             RaftError::Fatal(fatal) => Self::Failed(fatal_error(fatal)),
@@ -56,11 +56,13 @@ impl Embedded {
     /// Waits until this member has applied everything that was acknowledged before the
     /// call. Writes no log entry; asks the leader if that is another member.
     pub(crate) async fn linearize(&self) -> Result<(), Error> {
-        if self.is_alone() {
+        if self.is_sole_member() {
             // Writes are applied before they are acknowledged.
             return Ok(());
         }
-        let Answer::Index(index) = self.call(Call::ReadIndex).await? else { return Err(unexpected()) };
+        let CallResponse::Index(index) = self.call(Call::ReadIndex).await? else {
+            return Err(unexpected_response());
+        };
         self.await_applied(index).await
     }
 
@@ -79,19 +81,19 @@ impl Embedded {
 
     /// Waits until this member has applied everything from before it began to lead; fails
     /// if it does not lead.
-    pub(super) async fn catch_up_as_leader(&self) -> Result<(), Refusal> {
+    pub(super) async fn catch_up_as_leader(&self) -> Result<(), LeaderError> {
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
         match linearizer.try_await_ready(&self.raft, Some(REQUEST_TIMEOUT)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(Refusal::Failed(Error::Timeout)),
-            Err(fatal) => Err(Refusal::Failed(fatal_error(fatal))),
+            Ok(Err(_)) => Err(LeaderError::Failed(Error::Timeout)),
+            Err(fatal) => Err(LeaderError::Failed(fatal_error(fatal))),
         }
     }
 
     /// Waits until this member cannot go on, and tells why: [`Error::Closed`] after a shutdown,
     /// else what is wrong with its files. It serves nothing any more; opening it again may help.
     pub async fn failed(&self) -> Error {
-        ended(&self.raft).await
+        raft_stopped(&self.raft).await
     }
 
     /// Has a command applied, by whoever leads.
@@ -101,16 +103,16 @@ impl Embedded {
     /// consensus.
     pub(super) async fn propose(&self, command: Command) -> Result<Reply, Error> {
         match self.call(Call::Propose(Proposal::new(command))).await? {
-            Answer::Reply(reply) => Ok(reply),
-            _ => Err(unexpected()),
+            CallResponse::Reply(reply) => Ok(reply),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// Renews a lease at the leader.
     pub(crate) async fn keep_alive(&self, id: i64) -> Result<Lease, Error> {
         match self.call(Call::KeepAlive(id)).await? {
-            Answer::Lease(lease) => Ok(lease),
-            _ => Err(unexpected()),
+            CallResponse::Lease(lease) => Ok(lease),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -122,8 +124,8 @@ impl Embedded {
     pub async fn lease_remaining(&self, id: i64) -> Result<(i64, i64), Error> {
         self.check_open()?;
         match self.call(Call::TimeToLive(id)).await? {
-            Answer::Time(granted_s, left_s) => Ok((granted_s, left_s)),
-            _ => Err(unexpected()),
+            CallResponse::TimeToLive(granted_s, remaining_s) => Ok((granted_s, remaining_s)),
+            _ => Err(unexpected_response()),
         }
     }
 }
@@ -131,15 +133,15 @@ impl Embedded {
 /// Has a command applied, if this member leads.
 pub(super) async fn propose(raft: &RaftHandle, command: Command) -> Result<Reply, Error> {
     let written = tokio::time::timeout(REQUEST_TIMEOUT, raft.client_write(Proposal::new(command))).await;
-    match written.map_err(|_| Error::Timeout)?.map_err(Refusal::from) {
+    match written.map_err(|_| Error::Timeout)?.map_err(LeaderError::from) {
         Ok(written) => Ok(written.data),
-        Err(Refusal::Elsewhere) => Err(Error::NoLeader),
-        Err(Refusal::Failed(e)) => Err(e),
+        Err(LeaderError::Elsewhere) => Err(Error::NoLeader),
+        Err(LeaderError::Failed(e)) => Err(e),
     }
 }
 
 /// Waits until consensus has ended here, and tells why.
-pub(super) async fn ended(raft: &RaftHandle) -> Error {
+pub(super) async fn raft_stopped(raft: &RaftHandle) -> Error {
     let mut metrics = raft.server_metrics();
     while metrics.changed().await.is_ok() {}
     match &raft.metrics().borrow_watched().running_state {
@@ -156,6 +158,6 @@ pub(super) fn fatal_error(fatal: Fatal<TypeConfig>) -> Error {
     }
 }
 
-pub(super) fn unexpected() -> Error {
+pub(super) fn unexpected_response() -> Error {
     Error::Io("an answer to another question".into())
 }

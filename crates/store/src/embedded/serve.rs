@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::{
     Embedded,
-    call::{Call, DONE, ELSEWHERE, FAILED},
-    read::{Refusal, fatal_error},
+    call::{Call, DONE, FAILED, NOT_LEADER},
+    read::{LeaderError, fatal_error},
 };
 use crate::{
     kv::Error,
@@ -22,7 +22,7 @@ use crate::{
 /// Bytes of an answer that are not its content.
 const ENVELOPE_BYTES: usize = 64;
 
-type Raft<T> = Result<T, openraft::errors::RaftError<TypeConfig>>;
+type RaftResult<T> = Result<T, openraft::errors::RaftError<TypeConfig>>;
 
 impl RaftNode for Embedded {
     fn raft(&self) -> &RaftHandle {
@@ -34,45 +34,45 @@ impl RaftNode for Embedded {
     }
 
     /// Only a leader that is sure to lead knows.
-    fn is_outsider(&self, id: u64) -> bool {
+    fn is_non_member(&self, id: u64) -> bool {
         let metrics = self.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         if metrics.state != ServerState::Leader || membership.get_node(&id).is_some() {
             return false;
         }
         let alone = membership.voter_ids().all(|voter| voter == self.settings.node_id);
-        let heard = metrics.last_quorum_acked.as_ref();
-        alone || heard.is_some_and(|at| at.elapsed() < self.settings.sure_for)
+        let quorum_acked = metrics.last_quorum_acked.as_ref();
+        alone || quorum_acked.is_some_and(|at| at.elapsed() < self.settings.leader_lease)
     }
 
-    async fn answer(&self, from: u64, kind: u8, payload: Bytes) -> Vec<u8> {
-        let answered = match kind {
+    async fn handle_request(&self, from: u64, kind: u8, payload: Bytes) -> Vec<u8> {
+        let result = match kind {
             wire::VOTE | wire::PRE_VOTE | wire::APPEND | wire::TRANSFER_LEADER => {
-                self.answer_raft(from, kind, payload).await
+                self.handle_raft(from, kind, payload).await
             }
             wire::REMOVED => {
                 // Only who leads says so, and the membership says who can.
                 if let Some(peers) = &self.peers {
-                    peers.note_removed();
+                    peers.mark_removed();
                 }
                 Ok(Vec::new())
             }
-            _ => self.answer_call(kind, payload).await,
+            _ => self.handle_call(kind, payload).await,
         };
-        match answered {
+        match result {
             Ok(content) if content.len() + ENVELOPE_BYTES <= MESSAGE_BYTES_MAX => {
                 let mut out = Vec::with_capacity(content.len() + 1);
                 out.push(DONE);
                 out.extend(content);
                 out
             }
-            Ok(_) => failure(&Error::RequestTooLarge),
-            Err(Refusal::Failed(e)) => failure(&e),
-            Err(Refusal::Elsewhere) => vec![ELSEWHERE],
+            Ok(_) => encode_error(&Error::RequestTooLarge),
+            Err(LeaderError::Failed(e)) => encode_error(&e),
+            Err(LeaderError::Elsewhere) => vec![NOT_LEADER],
         }
     }
 
-    fn note_snapshot(&self, bytes: u64, total: u64) {
+    fn report_snapshot_progress(&self, bytes: u64, total: u64) {
         self.progress.send_modify(|progress| {
             progress.snapshot_bytes = bytes;
             progress.snapshot_bytes_total = total;
@@ -81,21 +81,21 @@ impl RaftNode for Embedded {
 }
 
 impl Embedded {
-    async fn answer_call(&self, kind: u8, payload: Bytes) -> Result<Vec<u8>, Refusal> {
+    async fn handle_call(&self, kind: u8, payload: Bytes) -> Result<Vec<u8>, LeaderError> {
         let call = Call::decode(kind, payload).map_err(|e| Error::Io(e.to_string()))?;
         if self.check_open().is_err() {
-            return Err(Refusal::Elsewhere);
+            return Err(LeaderError::Elsewhere);
         }
         let mut out = Vec::new();
         self.call_as_leader(&call, Instant::now() + super::REQUEST_TIMEOUT).await?.encode(&mut out);
         Ok(out)
     }
 
-    async fn answer_raft(&self, from: u64, kind: u8, payload: Bytes) -> Result<Vec<u8>, Refusal> {
-        let damaged = |e: crate::codec::DecodeError| Refusal::Failed(Error::Io(e.to_string()));
+    async fn handle_raft(&self, from: u64, kind: u8, payload: Bytes) -> Result<Vec<u8>, LeaderError> {
+        let damaged = |e: crate::codec::DecodeError| LeaderError::Failed(Error::Io(e.to_string()));
         match kind {
             wire::VOTE | wire::PRE_VOTE => {
-                if self.is_outsider(from) {
+                if self.is_non_member(from) {
                     return Err(Error::MemberRemoved.into());
                 }
                 let request = wire::decode_vote_request(payload).map_err(damaged)?;
@@ -103,12 +103,12 @@ impl Embedded {
                     wire::VOTE => self.raft.vote(request).await,
                     _ => self.raft.pre_vote(request).await,
                 };
-                Ok(wire::encode_vote_response(&fatal(response)?))
+                Ok(wire::encode_vote_response(&map_fatal(response)?))
             }
             wire::APPEND => {
                 let request = wire::decode_append(payload).map_err(damaged)?;
                 let (prev, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
-                let response = fatal(self.raft.append_entries(request).await)?;
+                let response = map_fatal(self.raft.append_entries(request).await)?;
                 let result = match response {
                     openraft::raft::AppendEntriesResponse::Conflict if prev.is_none() => Ok(None),
                     response => response.into_stream_result(prev, last.or(prev)),
@@ -118,7 +118,7 @@ impl Embedded {
             _ => {
                 let request = wire::decode_transfer(payload).map_err(damaged)?;
                 let handled = self.raft.handle_transfer_leader(request).await;
-                if let Err(e) = handled.map_err(|e| Refusal::Failed(fatal_error(e)))? {
+                if let Err(e) = handled.map_err(|e| LeaderError::Failed(fatal_error(e)))? {
                     tracing::warn!(error = %e, "leadership is not taken over");
                 }
                 Ok(Vec::new())
@@ -127,14 +127,14 @@ impl Embedded {
     }
 }
 
-fn fatal<T>(response: Raft<T>) -> Result<T, Refusal> {
+fn map_fatal<T>(response: RaftResult<T>) -> Result<T, LeaderError> {
     response.map_err(|e| match e {
-        openraft::errors::RaftError::Fatal(fatal) => Refusal::Failed(fatal_error(fatal)),
+        openraft::errors::RaftError::Fatal(fatal) => LeaderError::Failed(fatal_error(fatal)),
         openraft::errors::RaftError::APIError(e) => match e {},
     })
 }
 
-fn failure(e: &Error) -> Vec<u8> {
+fn encode_error(e: &Error) -> Vec<u8> {
     let mut out = vec![FAILED];
     put_error(&mut out, e);
     out

@@ -6,7 +6,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::pb::etcdserverpb::{self as pb, auth_server::Auth as Service};
 
 /// What whoever tries users and roles is told.
-const INSTEAD: &str = "users and roles are not supported: clients are authenticated by their TLS certificate, use client certificates";
+const UNSUPPORTED: &str = "users and roles are not supported: clients are authenticated by their TLS certificate, use client certificates";
 
 pub(super) struct AuthService;
 
@@ -18,7 +18,7 @@ macro_rules! refuse {
                 &self,
                 _: Request<pb::$request>,
             ) -> Result<Response<pb::$response>, Status> {
-                Err(Status::unimplemented(INSTEAD))
+                Err(Status::unimplemented(UNSUPPORTED))
             })+
         }
     };

@@ -39,24 +39,24 @@ const ENTRY_BYTES: usize = 32 + ":authority".len();
 /// Size of the table until the client says otherwise.
 const TABLE_BYTES: usize = 4096;
 /// The value that every request gets: a length, and the text. None that is there is shorter.
-const VALUE: [u8; 2] = [1, b'-'];
+const REPLACEMENT: [u8; 2] = [1, b'-'];
 
 /// A connection whose requests are read with another authority.
-pub(super) struct SameAuthority<S> {
+pub(super) struct RewriteAuthority<S> {
     stream: S,
     rewriter: Rewriter,
-    came: BytesMut,
+    input: BytesMut,
     out: BytesMut,
 }
 
-impl<S> SameAuthority<S> {
+impl<S> RewriteAuthority<S> {
     /// Of a connection on which nothing was read yet.
     pub(super) fn new(stream: S) -> Self {
-        Self { stream, rewriter: Rewriter::default(), came: BytesMut::new(), out: BytesMut::new() }
+        Self { stream, rewriter: Rewriter::default(), input: BytesMut::new(), out: BytesMut::new() }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for SameAuthority<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RewriteAuthority<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -64,13 +64,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for SameAuthority<S> {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         while this.out.is_empty() {
-            this.came.reserve(READ_BYTES);
-            if ready!(poll_read_buf(Pin::new(&mut this.stream), cx, &mut this.came))? == 0 {
+            this.input.reserve(READ_BYTES);
+            if ready!(poll_read_buf(Pin::new(&mut this.stream), cx, &mut this.input))? == 0 {
                 // The client has ended; what it left unfinished goes to h2 as it is.
-                this.out.unsplit(this.came.split());
+                this.out.unsplit(this.input.split());
                 break;
             }
-            this.rewriter.rewrite(&mut this.came, &mut this.out);
+            this.rewriter.rewrite(&mut this.input, &mut this.out);
         }
         let count = this.out.len().min(buffer.remaining());
         buffer.put_slice(&this.out[..count]);
@@ -79,7 +79,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for SameAuthority<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for SameAuthority<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RewriteAuthority<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
@@ -108,40 +108,40 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for SameAuthority<S> {
 /// Where in a connection's bytes the next are.
 struct Rewriter {
     /// Bytes that go on as they are before the next frame begins.
-    as_is: usize,
+    passthrough_bytes: usize,
     /// Size of the client's table of fields.
     table_bytes: usize,
 }
 
 impl Default for Rewriter {
     fn default() -> Self {
-        Self { as_is: PREFACE_BYTES, table_bytes: TABLE_BYTES }
+        Self { passthrough_bytes: PREFACE_BYTES, table_bytes: TABLE_BYTES }
     }
 }
 
 impl Rewriter {
     /// Moves what can go on from `came` to `out`. What stays is the beginning of a frame.
-    fn rewrite(&mut self, came: &mut BytesMut, out: &mut BytesMut) {
-        while !came.is_empty() {
-            if self.as_is > 0 {
-                let part = came.split_to(self.as_is.min(came.len()));
-                self.as_is -= part.len();
+    fn rewrite(&mut self, input: &mut BytesMut, out: &mut BytesMut) {
+        while !input.is_empty() {
+            if self.passthrough_bytes > 0 {
+                let part = input.split_to(self.passthrough_bytes.min(input.len()));
+                self.passthrough_bytes -= part.len();
                 out.unsplit(part);
                 continue;
             }
-            let Some(&[a, b, c, kind, flags]) = came.first_chunk::<5>() else { return };
-            if came.len() < FRAME_HEADER_BYTES {
+            let Some(&[a, b, c, kind, flags]) = input.first_chunk::<5>() else { return };
+            if input.len() < FRAME_HEADER_BYTES {
                 return;
             }
             let length = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
             if kind != HEADERS || length > FRAME_BYTES_MAX {
-                self.as_is = FRAME_HEADER_BYTES + length;
+                self.passthrough_bytes = FRAME_HEADER_BYTES + length;
                 continue;
             }
-            if came.len() < FRAME_HEADER_BYTES + length {
+            if input.len() < FRAME_HEADER_BYTES + length {
                 return;
             }
-            let mut frame = came.split_to(FRAME_HEADER_BYTES + length);
+            let mut frame = input.split_to(FRAME_HEADER_BYTES + length);
             self.replace(&mut frame, flags);
             out.unsplit(frame);
         }
@@ -158,11 +158,11 @@ impl Rewriter {
         let begin =
             FRAME_HEADER_BYTES + usize::from(has(PADDED)) + if has(PRIORITY) { PRIORITY_BYTES } else { 0 };
         let Some(end) = frame.len().checked_sub(padding).filter(|end| begin <= *end) else { return };
-        let Some((at, length)) = self.authority(&frame[begin..end]) else { return };
+        let Some((at, length)) = self.find_authority(&frame[begin..end]) else { return };
         let (at, after) = (begin + at, begin + at + length);
         let rest = frame.split_off(after);
         frame.truncate(at);
-        frame.put_slice(&VALUE);
+        frame.put_slice(&REPLACEMENT);
         frame.unsplit(rest);
         // Three bytes of length; the frame has become shorter.
         let length = (frame.len() - FRAME_HEADER_BYTES) as u32;
@@ -171,10 +171,10 @@ impl Rewriter {
 
     /// Where in a block of fields the value of the authority is, with its length in front, and how many bytes it has.
     /// Nothing where it is not written out, cut off, or not to be replaced.
-    fn authority(&mut self, block: &[u8]) -> Option<(usize, usize)> {
-        let mut fields = Fields { block, at: 0 };
+    fn find_authority(&mut self, block: &[u8]) -> Option<(usize, usize)> {
+        let mut fields = HpackReader { block, offset: 0 };
         loop {
-            let first = *block.get(fields.at)?;
+            let first = *block.get(fields.offset)?;
             let (bits, is_literal) = match first {
                 0x80.. => (7, false),
                 0x40.. => (6, true),
@@ -193,27 +193,28 @@ impl Rewriter {
                 continue;
             }
             if name == 0 {
-                fields.text()?;
+                fields.skip_string()?;
             }
-            let begin = fields.at;
-            let most = fields.text()?;
+            let begin = fields.offset;
+            let decoded_max = fields.skip_string()?;
             if name == AUTHORITY {
                 // An entry that is too large for the client's table would be in ours.
-                let is_kept = ENTRY_BYTES + most <= self.table_bytes || self.table_bytes <= ENTRY_BYTES;
-                let is_replaced = most > 0 && (is_kept || bits != 6);
-                return is_replaced.then_some((begin, fields.at - begin));
+                let is_kept =
+                    ENTRY_BYTES + decoded_max <= self.table_bytes || self.table_bytes <= ENTRY_BYTES;
+                let is_replaced = decoded_max > 0 && (is_kept || bits != 6);
+                return is_replaced.then_some((begin, fields.offset - begin));
             }
         }
     }
 }
 
 /// Reads HPACK's representations of fields.
-struct Fields<'b> {
+struct HpackReader<'b> {
     block: &'b [u8],
-    at: usize,
+    offset: usize,
 }
 
-impl Fields<'_> {
+impl HpackReader<'_> {
     /// An integer that begins in the last `bits` of a byte (RFC 7541, section 5.1).
     fn integer(&mut self, bits: u32) -> Option<usize> {
         let mask = (1_usize << bits) - 1;
@@ -233,16 +234,16 @@ impl Fields<'_> {
     }
 
     /// Skips a text; answers how many characters it has at most. The shortest codes of Huffman's have five bits.
-    fn text(&mut self) -> Option<usize> {
-        let is_packed = self.block.get(self.at)? & 0x80 != 0;
+    fn skip_string(&mut self) -> Option<usize> {
+        let is_huffman = self.block.get(self.offset)? & 0x80 != 0;
         let length = self.integer(7)?;
-        self.at = self.at.checked_add(length).filter(|end| *end <= self.block.len())?;
-        Some(if is_packed { length * 8 / 5 } else { length })
+        self.offset = self.offset.checked_add(length).filter(|end| *end <= self.block.len())?;
+        Some(if is_huffman { length * 8 / 5 } else { length })
     }
 
     fn next(&mut self) -> Option<u8> {
-        let byte = self.block.get(self.at).copied();
-        self.at += 1;
+        let byte = self.block.get(self.offset).copied();
+        self.offset += 1;
         byte
     }
 }
@@ -271,7 +272,7 @@ mod tests {
             let sent = sent.clone();
             let sending = tokio::spawn(async move { client.write_all(&sent).await.unwrap() });
             let mut got = Vec::new();
-            SameAuthority::new(server).read_to_end(&mut got).await.unwrap();
+            RewriteAuthority::new(server).read_to_end(&mut got).await.unwrap();
             sending.await.unwrap();
             results.push(got.split_off(PREFACE_BYTES));
         }

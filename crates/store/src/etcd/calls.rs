@@ -28,7 +28,7 @@ const GRPC_TIMEOUT: &str = "grpc-timeout";
 
 /// Answers the calls of a connection; clones share everything.
 #[derive(Clone)]
-pub(super) struct Calls {
+pub(super) struct Dispatcher {
     pub(super) kv: KvService,
     /// All services, that of keys too.
     pub(super) routes: Routes,
@@ -37,41 +37,45 @@ pub(super) struct Calls {
 }
 
 /// A message and the trailers. Its length is not told, which spares both sides a header.
-type Answer = StreamBody<Iter<array::IntoIter<Result<Frame<Bytes>, Infallible>, 2>>>;
-type Body = Either<Answer, tonic::body::Body>;
+type UnaryBody = StreamBody<Iter<array::IntoIter<Result<Frame<Bytes>, Infallible>, 2>>>;
+type Body = Either<UnaryBody, tonic::body::Body>;
 
-impl hyper::service::Service<Request<Incoming>> for Calls {
+impl hyper::service::Service<Request<Incoming>> for Dispatcher {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let timeout = request.headers().get(GRPC_TIMEOUT).and_then(timeout);
-        let answer = self.answer(request);
-        let Some(timeout) = timeout else { return answer };
+        let timeout = request.headers().get(GRPC_TIMEOUT).and_then(parse_timeout);
+        let response = self.dispatch(request);
+        let Some(timeout) = timeout else { return response };
         Box::pin(async move {
-            tokio::time::timeout(timeout, answer).await.unwrap_or_else(|_| {
-                Ok(refused(Status::deadline_exceeded("the client's deadline has passed")))
+            tokio::time::timeout(timeout, response).await.unwrap_or_else(|_| {
+                Ok(error_response(Status::deadline_exceeded("the client's deadline has passed")))
             })
         })
     }
 }
 
-impl Calls {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        let (kv, most) = (self.kv.clone(), self.request_bytes_max);
+impl Dispatcher {
+    fn dispatch(&self, request: Request<Incoming>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+        let (kv, bytes_max) = (self.kv.clone(), self.request_bytes_max);
         if !request.headers().contains_key(GRPC_ENCODING) {
             match request.uri().path() {
                 "/etcdserverpb.KV/Range" => {
-                    return unary(request, most, async move |metadata, asked| {
-                        kv.range(&metadata, asked).await
+                    return unary(request, bytes_max, async move |metadata, message| {
+                        kv.range(&metadata, message).await
                     });
                 }
                 "/etcdserverpb.KV/Put" => {
-                    return unary(request, most, async move |metadata, asked| kv.put(&metadata, asked).await);
+                    return unary(request, bytes_max, async move |metadata, message| {
+                        kv.put(&metadata, message).await
+                    });
                 }
                 "/etcdserverpb.KV/Txn" => {
-                    return unary(request, most, async move |metadata, asked| kv.txn(&metadata, asked).await);
+                    return unary(request, bytes_max, async move |metadata, message| {
+                        kv.txn(&metadata, message).await
+                    });
                 }
                 _ => {}
             }
@@ -84,7 +88,7 @@ impl Calls {
 /// Does a call that has one message each way.
 fn unary<Q, A, F>(
     request: Request<Incoming>,
-    most: usize,
+    bytes_max: usize,
     call: impl FnOnce(MetadataMap, Q) -> F + Send + 'static,
 ) -> BoxFuture<'static, Result<Response<Body>, Infallible>>
 where
@@ -94,19 +98,19 @@ where
 {
     Box::pin(async move {
         let (parts, body) = request.into_parts();
-        let request = match message(body, most).await {
+        let request = match read_message(body, bytes_max).await {
             Ok(message) => message,
-            Err(status) => return Ok(refused(status)),
+            Err(status) => return Ok(error_response(status)),
         };
-        let answer = call(MetadataMap::from_headers(parts.headers), request).await;
-        Ok(answer.map_or_else(refused, |answer| answered(&answer)))
+        let response = call(MetadataMap::from_headers(parts.headers), request).await;
+        Ok(response.map_or_else(error_response, |response| ok_response(&response)))
     })
 }
 
-async fn message<Q: Message + Default>(body: Incoming, most: usize) -> Result<Q, Status> {
-    let body = Limited::new(body, PREFIX_BYTES + most).collect().await.map_err(|e| {
+async fn read_message<Q: Message + Default>(body: Incoming, bytes_max: usize) -> Result<Q, Status> {
+    let body = Limited::new(body, PREFIX_BYTES + bytes_max).collect().await.map_err(|e| {
         if e.is::<LengthLimitError>() {
-            Status::out_of_range(format!("the request is larger than {most} bytes"))
+            Status::out_of_range(format!("the request is larger than {bytes_max} bytes"))
         } else {
             Status::cancelled(format!("the request broke off: {e}"))
         }
@@ -126,16 +130,16 @@ async fn message<Q: Message + Default>(body: Incoming, most: usize) -> Result<Q,
     Q::decode(body).map_err(|e| malformed(&e.to_string()))
 }
 
-fn answered(message: &impl Message) -> Response<Body> {
+fn ok_response(message: &impl Message) -> Response<Body> {
     let length = message.encoded_len();
-    let Ok(told) = u32::try_from(length) else {
-        return refused(Status::out_of_range("the answer is larger than 4 GiB"));
+    let Ok(prefix_length) = u32::try_from(length) else {
+        return error_response(Status::out_of_range("the answer is larger than 4 GiB"));
     };
     let mut data = BytesMut::with_capacity(PREFIX_BYTES + length);
     data.put_u8(0);
-    data.put_u32(told);
+    data.put_u32(prefix_length);
     if let Err(e) = message.encode(&mut data) {
-        return refused(Status::internal(e.to_string()));
+        return error_response(Status::internal(e.to_string()));
     }
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(GRPC_STATUS, OK);
@@ -145,13 +149,13 @@ fn answered(message: &impl Message) -> Response<Body> {
     response
 }
 
-fn refused(status: Status) -> Response<Body> {
+fn error_response(status: Status) -> Response<Body> {
     status.into_http().map(Either::Right)
 }
 
 /// The time that a client gives a call: up to eight digits and a unit, by gRPC's protocol. What is
 /// written otherwise is no bound.
-fn timeout(value: &HeaderValue) -> Option<Duration> {
+fn parse_timeout(value: &HeaderValue) -> Option<Duration> {
     let value = value.to_str().ok()?;
     let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
     if digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -175,7 +179,7 @@ mod tests {
 
     #[test]
     fn timeouts_are_as_the_protocol_writes_them() {
-        let read = |text: &'static str| timeout(&HeaderValue::from_static(text));
+        let read = |text: &'static str| parse_timeout(&HeaderValue::from_static(text));
         assert_eq!(read("4999m"), Some(Duration::from_millis(4999)));
         assert_eq!(read("2H"), Some(Duration::from_secs(7200)));
         assert_eq!(read("99999999S"), Some(Duration::from_secs(99_999_999)));

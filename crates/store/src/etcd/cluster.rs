@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::{
-    node::{EtcdMember, refused},
+    node::{EtcdMember, into_status},
     pb::etcdserverpb::{
         Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
         MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -98,13 +98,13 @@ impl Service for ClusterService {
     ) -> Result<Response<MemberAddResponse>, Status> {
         self.node.check_leader(request.metadata())?;
         let request = request.into_inner();
-        let address = peer_address(&request.peer_ur_ls).map_err(refused)?;
-        let added = self.node.store.member_add(None, "", address).await.map_err(refused)?;
+        let address = peer_address(&request.peer_ur_ls).map_err(into_status)?;
+        let added = self.node.store.member_add(None, "", address).await.map_err(into_status)?;
         if !request.is_learner {
             tokio::spawn(promote(self.node.clone(), added.id));
         }
         let member = Some(self.member(added));
-        let header = Some(self.node.header_now());
+        let header = Some(self.node.current_header());
         Ok(Response::new(MemberAddResponse { header, member, members: self.members() }))
     }
 
@@ -113,8 +113,8 @@ impl Service for ClusterService {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         self.node.check_leader(request.metadata())?;
-        self.node.store.member_remove(request.into_inner().id).await.map_err(refused)?;
-        let header = Some(self.node.header_now());
+        self.node.store.member_remove(request.into_inner().id).await.map_err(into_status)?;
+        let header = Some(self.node.current_header());
         Ok(Response::new(MemberRemoveResponse { header, members: self.members() }))
     }
 
@@ -124,9 +124,9 @@ impl Service for ClusterService {
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         self.node.check_leader(request.metadata())?;
         let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
-        let address = peer_address(&peer_ur_ls).map_err(refused)?;
-        self.node.store.member_update(id, address).await.map_err(refused)?;
-        let header = Some(self.node.header_now());
+        let address = peer_address(&peer_ur_ls).map_err(into_status)?;
+        self.node.store.member_update(id, address).await.map_err(into_status)?;
+        let header = Some(self.node.current_header());
         Ok(Response::new(MemberUpdateResponse { header, members: self.members() }))
     }
 
@@ -138,9 +138,9 @@ impl Service for ClusterService {
         if request.into_inner().linearizable {
             // A read that the leader agrees to has seen every change of membership before.
             let read = RangeRequest { count_only: true, ..RangeRequest::new(KeyRange::Key("\0".into())) };
-            self.node.store.range(read).await.map_err(refused)?;
+            self.node.store.range(read).await.map_err(into_status)?;
         }
-        let header = Some(self.node.header_now());
+        let header = Some(self.node.current_header());
         Ok(Response::new(MemberListResponse { header, members: self.members() }))
     }
 
@@ -149,8 +149,8 @@ impl Service for ClusterService {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         self.node.check_leader(request.metadata())?;
-        self.node.store.member_promote(request.into_inner().id).await.map_err(refused)?;
-        let header = Some(self.node.header_now());
+        self.node.store.member_promote(request.into_inner().id).await.map_err(into_status)?;
+        let header = Some(self.node.current_header());
         Ok(Response::new(MemberPromoteResponse { header, members: self.members() }))
     }
 }

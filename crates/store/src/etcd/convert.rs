@@ -43,7 +43,7 @@ pub fn key_and_end(range: &KeyRange) -> (Bytes, Bytes) {
     }
 }
 
-fn given(key: &Bytes) -> Result<(), Error> {
+fn require_key(key: &Bytes) -> Result<(), Error> {
     if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
@@ -52,7 +52,7 @@ fn given(key: &Bytes) -> Result<(), Error> {
 /// # Errors
 /// [`Error::EmptyKey`].
 pub fn range_from_pb(request: pb::RangeRequest) -> Result<RangeRequest, Error> {
-    given(&request.key)?;
+    require_key(&request.key)?;
     let sort = sort_from_pb(request.sort_order(), request.sort_target());
     Ok(RangeRequest {
         range: key_range(request.key, request.range_end),
@@ -159,7 +159,7 @@ pub fn put_to_pb(request: &PutRequest) -> pb::PutRequest {
 /// # Errors
 /// [`Error::EmptyKey`].
 pub fn delete_from_pb(request: pb::DeleteRangeRequest) -> Result<DeleteRequest, Error> {
-    given(&request.key)?;
+    require_key(&request.key)?;
     let range = key_range(request.key, request.range_end);
     Ok(DeleteRequest { range, prev_kv: request.prev_kv })
 }
@@ -222,7 +222,7 @@ fn op_to_pb(op: &Op) -> pb::RequestOp {
 /// An operand of another kind than the target counts as none: zero, or an empty value.
 fn compare_from_pb(compare: pb::Compare) -> Result<Compare, Error> {
     use pb::compare::{CompareResult as Result_, CompareTarget as Target};
-    given(&compare.key)?;
+    require_key(&compare.key)?;
     let (result, target) = (compare.result(), compare.target());
     let target = match (target, compare.target_union) {
         (Target::Version, Some(TargetUnion::Version(n))) => CompareTarget::Version(n),

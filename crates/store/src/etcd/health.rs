@@ -17,7 +17,7 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// Answers one request and closes the connection.
 pub(super) async fn serve(stream: TcpStream, member: EtcdMember) {
     let service = service_fn(|request: Request<Incoming>| {
-        let response = answer(request.uri().path(), member.store.leader().is_some());
+        let response = health_response(request.uri().path(), member.store.leader().is_some());
         std::future::ready(Ok::<_, Infallible>(response))
     });
     let mut builder = http1::Builder::new();
@@ -27,7 +27,7 @@ pub(super) async fn serve(stream: TcpStream, member: EtcdMember) {
     }
 }
 
-fn answer(path: &str, has_leader: bool) -> Response<Full<Bytes>> {
+fn health_response(path: &str, has_leader: bool) -> Response<Full<Bytes>> {
     let (status, body) = match (path, has_leader) {
         ("/health", true) => (StatusCode::OK, r#"{"health":"true","reason":""}"#),
         ("/health", false) => {

@@ -4,7 +4,7 @@ use tonic::{Request, Response, Status, async_trait, metadata::MetadataMap};
 
 use super::{
     convert,
-    node::{EtcdMember, refused},
+    node::{EtcdMember, into_status},
     pb::etcdserverpb::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
         PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, kv_server::Kv as Service,
@@ -23,11 +23,11 @@ impl KvService {
     }
 
     /// Runs a transaction of one operation; answers the revision and what it answered.
-    async fn one(&self, op: Op) -> Result<(i64, OpResponse), Status> {
+    async fn run_op(&self, op: Op) -> Result<(i64, OpResponse), Status> {
         let txn = kv::TxnRequest { success: vec![op], ..kv::TxnRequest::default() };
-        let mut response = self.node.store.transact(txn).await.map_err(refused)?;
-        let answer = response.responses.pop().ok_or_else(unanswered)?;
-        Ok((response.revision, answer))
+        let mut response = self.node.store.transact(txn).await.map_err(into_status)?;
+        let op_response = response.responses.pop().ok_or_else(missing_response)?;
+        Ok((response.revision, op_response))
     }
 
     pub(super) async fn range(
@@ -36,8 +36,8 @@ impl KvService {
         request: RangeRequest,
     ) -> Result<RangeResponse, Status> {
         self.node.check_leader(metadata)?;
-        let request = convert::range_from_pb(request).map_err(refused)?;
-        let response = self.node.store.range(request).await.map_err(refused)?;
+        let request = convert::range_from_pb(request).map_err(into_status)?;
+        let response = self.node.store.range(request).await.map_err(into_status)?;
         let header = self.node.header(response.revision);
         Ok(convert::range_response_to_pb(response, header))
     }
@@ -48,9 +48,9 @@ impl KvService {
         request: PutRequest,
     ) -> Result<PutResponse, Status> {
         self.node.check_leader(metadata)?;
-        let (revision, OpResponse::Put(prev)) = self.one(Op::Put(convert::put_from_pb(request))).await?
+        let (revision, OpResponse::Put(prev)) = self.run_op(Op::Put(convert::put_from_pb(request))).await?
         else {
-            return Err(unanswered());
+            return Err(missing_response());
         };
         let header = Some(self.node.header(revision));
         Ok(PutResponse { header, prev_kv: prev.map(convert::kv_to_pb) })
@@ -62,15 +62,15 @@ impl KvService {
         request: TxnRequest,
     ) -> Result<TxnResponse, Status> {
         self.node.check_leader(metadata)?;
-        let request = convert::txn_from_pb(request).map_err(refused)?;
-        let response = self.node.store.transact(request).await.map_err(refused)?;
+        let request = convert::txn_from_pb(request).map_err(into_status)?;
+        let response = self.node.store.transact(request).await.map_err(into_status)?;
         let header = self.node.header(response.revision);
         Ok(convert::txn_response_to_pb(response, header))
     }
 }
 
-fn unanswered() -> Status {
-    refused(Error::Io("an operation without an answer".into()))
+fn missing_response() -> Status {
+    into_status(Error::Io("an operation without an answer".into()))
 }
 
 #[async_trait]
@@ -90,9 +90,9 @@ impl Service for KvService {
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         self.node.check_leader(request.metadata())?;
-        let delete = convert::delete_from_pb(request.into_inner()).map_err(refused)?;
-        let (revision, OpResponse::Delete(deleted, prev)) = self.one(Op::Delete(delete)).await? else {
-            return Err(unanswered());
+        let delete = convert::delete_from_pb(request.into_inner()).map_err(into_status)?;
+        let (revision, OpResponse::Delete(deleted, prev)) = self.run_op(Op::Delete(delete)).await? else {
+            return Err(missing_response());
         };
         Ok(Response::new(DeleteRangeResponse {
             header: Some(self.node.header(revision)),
@@ -116,7 +116,7 @@ impl Service for KvService {
             true => self.node.store.compact_physically(revision).await,
             false => self.node.store.compact(revision).await,
         };
-        compacted.map_err(refused)?;
-        Ok(Response::new(CompactionResponse { header: Some(self.node.header_now()) }))
+        compacted.map_err(into_status)?;
+        Ok(Response::new(CompactionResponse { header: Some(self.node.current_header()) }))
     }
 }

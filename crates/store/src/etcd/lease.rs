@@ -4,7 +4,7 @@ use futures::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::{
-    node::{EtcdMember, refused},
+    node::{EtcdMember, into_status},
     pb::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
         LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -29,25 +29,25 @@ async fn keep_alive(node: &EtcdMember, id: i64) -> Result<LeaseKeepAliveResponse
     let ttl = match node.store.lease_keep_alive(id).await {
         Ok(lease) => lease.ttl_s,
         Err(Error::LeaseNotFound) => 0,
-        Err(error) => return Err(refused(error)),
+        Err(error) => return Err(into_status(error)),
     };
-    Ok(LeaseKeepAliveResponse { header: Some(node.header_now()), id, ttl })
+    Ok(LeaseKeepAliveResponse { header: Some(node.current_header()), id, ttl })
 }
 
 /// The next answer of a keep-alive stream, which waits for the next request.
-async fn next(
+async fn next_keep_alive(
     (node, mut requests): (EtcdMember, Streaming<LeaseKeepAliveRequest>),
 ) -> Option<(Result<LeaseKeepAliveResponse, Status>, (EtcdMember, Streaming<LeaseKeepAliveRequest>))> {
     let request = tokio::select! {
-        () = node.stopping.cancelled() => Err(refused(Error::Closed)),
+        () = node.stopping.cancelled() => Err(into_status(Error::Closed)),
         request = requests.message() => request,
     };
-    let answer = match request {
+    let response = match request {
         Ok(Some(request)) => keep_alive(&node, request.id).await,
         Ok(None) => return None,
         Err(status) => Err(status),
     };
-    Some((answer, (node, requests)))
+    Some((response, (node, requests)))
 }
 
 #[async_trait]
@@ -58,8 +58,8 @@ impl Service for LeaseService {
     ) -> Result<Response<LeaseGrantResponse>, Status> {
         self.node.check_leader(request.metadata())?;
         let LeaseGrantRequest { ttl, id } = request.into_inner();
-        let lease = self.node.store.lease_grant(id, ttl).await.map_err(refused)?;
-        let header = Some(self.node.header_now());
+        let lease = self.node.store.lease_grant(id, ttl).await.map_err(into_status)?;
+        let header = Some(self.node.current_header());
         Ok(Response::new(LeaseGrantResponse { header, id: lease.id, ttl: lease.ttl_s, error: String::new() }))
     }
 
@@ -68,8 +68,8 @@ impl Service for LeaseService {
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
         self.node.check_leader(request.metadata())?;
-        self.node.store.lease_revoke(request.into_inner().id).await.map_err(refused)?;
-        Ok(Response::new(LeaseRevokeResponse { header: Some(self.node.header_now()) }))
+        self.node.store.lease_revoke(request.into_inner().id).await.map_err(into_status)?;
+        Ok(Response::new(LeaseRevokeResponse { header: Some(self.node.current_header()) }))
     }
 
     type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>;
@@ -81,12 +81,12 @@ impl Service for LeaseService {
         self.node.check_leader(request.metadata())?;
         let state = (self.node.clone(), request.into_inner());
         // The first error ends the stream, as the client expects.
-        let answers = futures::stream::unfold(Some(state), async |state| {
-            let (answer, state) = next(state?).await?;
-            let state = answer.is_ok().then_some(state);
-            Some((answer, state))
+        let responses = futures::stream::unfold(Some(state), async |state| {
+            let (response, state) = next_keep_alive(state?).await?;
+            let state = response.is_ok().then_some(state);
+            Some((response, state))
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn lease_time_to_live(
@@ -99,9 +99,9 @@ impl Service for LeaseService {
             Ok(info) => (info.remaining_ttl_s, info.granted_ttl_s, info.keys),
             // As etcd tells of a lease that is over.
             Err(Error::LeaseNotFound) => (-1, 0, Vec::new()),
-            Err(error) => return Err(refused(error)),
+            Err(error) => return Err(into_status(error)),
         };
-        let header = Some(self.node.header_now());
+        let header = Some(self.node.current_header());
         Ok(Response::new(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys }))
     }
 
@@ -110,8 +110,8 @@ impl Service for LeaseService {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         self.node.check_leader(request.metadata())?;
-        let ids = self.node.store.lease_list().await.map_err(refused)?;
+        let ids = self.node.store.lease_list().await.map_err(into_status)?;
         let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
-        Ok(Response::new(LeaseLeasesResponse { header: Some(self.node.header_now()), leases }))
+        Ok(Response::new(LeaseLeasesResponse { header: Some(self.node.current_header()), leases }))
     }
 }

@@ -5,7 +5,7 @@ use futures::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::{
-    node::{API_VERSION, EtcdMember, refused},
+    node::{API_VERSION, EtcdMember, into_status},
     pb::etcdserverpb::{
         AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
         DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
@@ -33,7 +33,7 @@ impl MaintenanceService {
 
     /// Raised alarms that a request asks for: of a member and a kind, each of which may be
     /// left open.
-    fn raised(&self, member: u64, kind: AlarmType) -> Vec<Alarm> {
+    fn active_alarms(&self, member: u64, kind: AlarmType) -> Vec<Alarm> {
         let mut alarms = self.node.store.alarms();
         alarms.retain(|alarm| {
             (member == 0 || alarm.member == member)
@@ -51,7 +51,7 @@ impl MaintenanceService {
     }
 
     async fn deactivate(&self, member: u64, kind: AlarmType) -> Result<Vec<Alarm>, Error> {
-        let alarms = self.raised(member, kind);
+        let alarms = self.active_alarms(member, kind);
         for alarm in &alarms {
             self.node.store.set_alarm(*alarm, false).await?;
         }
@@ -88,17 +88,17 @@ impl Service for MaintenanceService {
         let request = request.into_inner();
         let (member, kind) = (request.member_id, request.alarm());
         let alarms = match request.action() {
-            AlarmAction::Get => Ok(self.raised(member, kind)),
+            AlarmAction::Get => Ok(self.active_alarms(member, kind)),
             AlarmAction::Activate => self.activate(member, kind).await,
             AlarmAction::Deactivate => self.deactivate(member, kind).await,
         };
-        let alarms = alarms.map_err(refused)?.into_iter().map(alarm_member).collect();
-        Ok(Response::new(AlarmResponse { header: Some(self.node.header_now()), alarms }))
+        let alarms = alarms.map_err(into_status)?.into_iter().map(alarm_member).collect();
+        Ok(Response::new(AlarmResponse { header: Some(self.node.current_header()), alarms }))
     }
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let store = &self.node.store;
-        let status = store.status().await.map_err(refused)?;
+        let status = store.status().await.map_err(into_status)?;
         let leader = store.leader();
         let alarms = store.alarms().into_iter();
         let mut errors: Vec<String> = alarms
@@ -129,17 +129,17 @@ impl Service for MaintenanceService {
         &self,
         _: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        self.node.store.defragment().await.map_err(refused)?;
-        Ok(Response::new(DefragmentResponse { header: Some(self.node.header_now()) }))
+        self.node.store.defragment().await.map_err(into_status)?;
+        Ok(Response::new(DefragmentResponse { header: Some(self.node.current_header()) }))
     }
 
     async fn hash(&self, _: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        let hash = self.node.store.hash().await.map_err(refused)?;
+        let hash = self.node.store.hash().await.map_err(into_status)?;
         Ok(Response::new(HashResponse { header: Some(self.node.header(hash.revision)), hash: hash.hash }))
     }
 
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
-        let hash = self.node.store.hash_kv(request.into_inner().revision).await.map_err(refused)?;
+        let hash = self.node.store.hash_kv(request.into_inner().revision).await.map_err(into_status)?;
         Ok(Response::new(HashKvResponse {
             header: Some(self.node.header(hash.revision)),
             hash: hash.hash,
@@ -151,25 +151,26 @@ impl Service for MaintenanceService {
     type SnapshotStream = BoxStream<'static, Result<SnapshotResponse, Status>>;
 
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let Snapshot { bytes, revision, pieces } = self.node.store.snapshot().await.map_err(refused)?;
+        let Snapshot { bytes, revision, chunks } = self.node.store.snapshot().await.map_err(into_status)?;
         let header = self.node.header(revision);
         let node = self.node.clone();
-        let sent = futures::stream::unfold((pieces, bytes), move |(mut pieces, left)| {
+        let sent = futures::stream::unfold((chunks, bytes), move |(mut chunks, remaining)| {
             let (header, node) = (header, node.clone());
             async move {
-                let piece = tokio::select! {
+                let chunk = tokio::select! {
                     () = node.stopping.cancelled() => Some(Err(Error::Closed)),
-                    piece = pieces.recv() => piece,
+                    chunk = chunks.recv() => chunk,
                 }?;
-                let piece: Result<Bytes, Status> = piece.map_err(refused);
-                let left = left.saturating_sub(piece.as_ref().map_or(0, |piece| piece.len() as u64));
-                let response = piece.map(|blob| SnapshotResponse {
+                let chunk: Result<Bytes, Status> = chunk.map_err(into_status);
+                let remaining =
+                    remaining.saturating_sub(chunk.as_ref().map_or(0, |chunk| chunk.len() as u64));
+                let response = chunk.map(|blob| SnapshotResponse {
                     header: Some(header),
-                    remaining_bytes: left,
+                    remaining_bytes: remaining,
                     blob,
                     version: SNAPSHOT_VERSION.into(),
                 });
-                Some((response, (pieces, left)))
+                Some((response, (chunks, remaining)))
             }
         });
         Ok(Response::new(sent.boxed()))
@@ -181,14 +182,14 @@ impl Service for MaintenanceService {
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let store = &self.node.store;
         if store.leader() != Some(store.member_id()) {
-            return Err(refused(Error::NotLeader));
+            return Err(into_status(Error::NotLeader));
         }
         store.move_leader(request.into_inner().target_id).await.map_err(|error| match error {
             // etcd does not tell a stranger from a member that cannot lead.
-            Error::MemberNotFound => refused(Error::BadLeaderTransferee),
-            other => refused(other),
+            Error::MemberNotFound => into_status(Error::BadLeaderTransferee),
+            other => into_status(other),
         })?;
-        Ok(Response::new(MoveLeaderResponse { header: Some(self.node.header_now()) }))
+        Ok(Response::new(MoveLeaderResponse { header: Some(self.node.current_header()) }))
     }
 
     async fn downgrade(&self, _: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {

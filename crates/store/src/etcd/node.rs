@@ -54,9 +54,9 @@ impl EtcdMember {
     }
 
     fn cluster_id(&self) -> u64 {
-        let known = self.cluster_id.load(Ordering::Relaxed);
-        if known != 0 {
-            return known;
+        let cached = self.cluster_id.load(Ordering::Relaxed);
+        if cached != 0 {
+            return cached;
         }
         let id = self.store.cluster_id();
         self.cluster_id.store(id, Ordering::Relaxed);
@@ -64,12 +64,12 @@ impl EtcdMember {
     }
 
     /// The header of an answer that is given now.
-    pub(super) fn header_now(&self) -> ResponseHeader {
+    pub(super) fn current_header(&self) -> ResponseHeader {
         self.header(self.store.store.revision())
     }
 
     /// A number for the watches of a stream.
-    pub(super) fn group(&self) -> u64 {
+    pub(super) fn new_watch_group(&self) -> u64 {
         self.next_group.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -88,6 +88,6 @@ pub(super) fn requires_leader(metadata: &MetadataMap) -> bool {
 }
 
 /// An error as a client is told it.
-pub(super) fn refused(error: Error) -> Status {
+pub(super) fn into_status(error: Error) -> Status {
     to_status(&error)
 }

@@ -19,8 +19,8 @@ use tonic::service::Routes;
 
 use super::{
     auth::AuthService,
-    authority::SameAuthority,
-    calls::Calls,
+    authority::RewriteAuthority,
+    calls::Dispatcher,
     cluster::ClusterService,
     health,
     kv::KvService,
@@ -78,7 +78,7 @@ pub struct Config {
 pub enum ServeError {
     /// Plain text outside this machine.
     #[error("{0} is not a loopback address: serving the etcd API there needs TLS with client certificates")]
-    PlainOutside(SocketAddr),
+    TlsRequired(SocketAddr),
     /// The address cannot be had.
     #[error("cannot listen on {address}: {source}")]
     Listen {
@@ -107,7 +107,7 @@ impl Server {
     /// [`ServeError::PlainOutside`], [`ServeError::Listen`].
     pub async fn new(store: Arc<Embedded>, config: Config) -> Result<Self, ServeError> {
         if config.tls.is_none() && !config.listen.ip().is_loopback() {
-            return Err(ServeError::PlainOutside(config.listen));
+            return Err(ServeError::TlsRequired(config.listen));
         }
         let failed = |source| ServeError::Listen { address: config.listen, source };
         let listener = TcpListener::bind(config.listen).await.map_err(failed)?;
@@ -144,12 +144,12 @@ impl Server {
 
     async fn serve(self, shutdown: CancellationToken) -> Result<(), ServeError> {
         let Self { listener, tls, node, .. } = self;
-        let calls = calls(&node).await?;
+        let dispatcher = build_dispatcher(&node).await?;
         let connections = TaskTracker::new();
         // Whoever is left when this returns is cut off.
-        let cut = CancellationToken::new();
-        let _cut = cut.clone().drop_guard();
-        let accept = accept(listener, tls, (calls, &node), &connections, &shutdown, &cut);
+        let abort = CancellationToken::new();
+        let _abort = abort.clone().drop_guard();
+        let accept = accept(listener, tls, (dispatcher, &node), &connections, &shutdown, &abort);
         shutdown.run_until_cancelled(accept).await;
         // Watches and other streams have no end of their own.
         node.stopping.cancel();
@@ -160,7 +160,7 @@ impl Server {
 }
 
 /// As etcd's: a member serves while somebody leads.
-async fn tell_health(health: &tonic_health::server::HealthReporter, node: &EtcdMember) {
+async fn report_health(health: &tonic_health::server::HealthReporter, node: &EtcdMember) {
     let status = match node.store.leader() {
         Some(_) => tonic_health::ServingStatus::Serving,
         None => tonic_health::ServingStatus::NotServing,
@@ -168,17 +168,17 @@ async fn tell_health(health: &tonic_health::server::HealthReporter, node: &EtcdM
     health.set_service_status("", status).await;
 }
 
-async fn calls(node: &EtcdMember) -> Result<Calls, ServeError> {
+async fn build_dispatcher(node: &EtcdMember) -> Result<Dispatcher, ServeError> {
     let (health, health_service) = tonic_health::server::health_reporter();
-    tell_health(&health, node).await;
-    let (told, stopping) = (node.clone(), node.stopping.clone());
+    report_health(&health, node).await;
+    let (member, stopping) = (node.clone(), node.stopping.clone());
     tokio::spawn(stopping.run_until_cancelled_owned(async move {
         loop {
             tokio::time::sleep(HEALTH_INTERVAL).await;
-            tell_health(&health, &told).await;
+            report_health(&health, &member).await;
         }
     }));
-    let describe = || {
+    let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
@@ -192,9 +192,9 @@ async fn calls(node: &EtcdMember) -> Result<Calls, ServeError> {
         .add_service(MaintenanceServer::new(MaintenanceService::new(node)))
         .add_service(AuthServer::new(AuthService))
         .add_service(health_service)
-        .add_service(describe().build_v1()?)
-        .add_service(describe().build_v1alpha()?);
-    Ok(Calls { kv, routes: routes.prepare(), request_bytes_max })
+        .add_service(reflection().build_v1()?)
+        .add_service(reflection().build_v1alpha()?);
+    Ok(Dispatcher { kv, routes: routes.prepare(), request_bytes_max })
 }
 
 /// Accepts connections, and serves those that may be here. Handshakes run beside
@@ -202,14 +202,14 @@ async fn calls(node: &EtcdMember) -> Result<Calls, ServeError> {
 async fn accept(
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
-    (calls, node): (Calls, &EtcdMember),
+    (dispatcher, node): (Dispatcher, &EtcdMember),
     connections: &TaskTracker,
     shutdown: &CancellationToken,
-    cut: &CancellationToken,
+    abort: &CancellationToken,
 ) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let Ok(permit) = room.clone().acquire_owned().await else { return };
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
@@ -222,11 +222,12 @@ async fn accept(
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "no TCP_NODELAY");
         }
-        let (tls, calls, node, shutdown) = (tls.clone(), calls.clone(), node.clone(), shutdown.clone());
-        connections.spawn(cut.clone().run_until_cancelled_owned(async move {
-            match shutdown.run_until_cancelled(welcome(stream, tls)).await.flatten() {
-                Some(Io::Plain(stream)) => converse(stream, calls, shutdown).await,
-                Some(Io::Tls(stream)) => converse(stream, calls, shutdown).await,
+        let (tls, dispatcher, node, shutdown) =
+            (tls.clone(), dispatcher.clone(), node.clone(), shutdown.clone());
+        connections.spawn(abort.clone().run_until_cancelled_owned(async move {
+            match shutdown.run_until_cancelled(handshake(stream, tls)).await.flatten() {
+                Some(Io::Plain(stream)) => serve_connection(stream, dispatcher, shutdown).await,
+                Some(Io::Tls(stream)) => serve_connection(stream, dispatcher, shutdown).await,
                 Some(Io::Http1(stream)) => {
                     _ = shutdown.run_until_cancelled(health::serve(stream, node)).await
                 }
@@ -239,9 +240,9 @@ async fn accept(
 
 /// Serves a connection until its client leaves, or until told to stop: then it takes no more calls, and
 /// finishes those under way.
-async fn converse(
+async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    calls: Calls,
+    dispatcher: Dispatcher,
     shutdown: CancellationToken,
 ) {
     let connection = http2::Builder::new(TokioExecutor::new())
@@ -251,7 +252,7 @@ async fn converse(
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .max_header_list_size(HEADERS_BYTES_MAX)
         .auto_date_header(false)
-        .serve_connection(TokioIo::new(Gather::new(SameAuthority::new(stream), true)), calls);
+        .serve_connection(TokioIo::new(Gather::new(RewriteAuthority::new(stream), true)), dispatcher);
     tokio::pin!(connection);
     let ended = tokio::select! {
         ended = &mut connection => ended,
@@ -265,7 +266,7 @@ async fn converse(
     }
 }
 
-async fn welcome(stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Io> {
+async fn handshake(stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Io> {
     let Some(tls) = tls else {
         // HTTP/2 begins with `PRI`, a probe with `GET`.
         let mut first = [0];

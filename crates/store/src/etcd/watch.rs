@@ -29,7 +29,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::{
     convert,
-    node::{EtcdMember, refused, requires_leader},
+    node::{EtcdMember, into_status, requires_leader},
     pb::{
         etcdserverpb::{
             WatchCancelRequest, WatchCreateRequest, WatchRequest as Asked, WatchResponse,
@@ -41,7 +41,7 @@ use super::{
 use crate::{
     check,
     kv::{Error, Event, KeyRange, Kv, REQUEST_BYTES_MAX, WatchMessage, WatchRequest, WatchStream},
-    watcher::{Account, QueueLimits, message_bytes, select},
+    watcher::{QueueBudget, QueueLimits, apply_filters, message_bytes},
 };
 
 /// Most watches of one stream; another is refused.
@@ -95,15 +95,15 @@ struct Watch {
     request: WatchRequest,
     fragment: bool,
     /// First revision that was not delivered yet.
-    next: i64,
-    account: Arc<Account>,
+    next_revision: i64,
+    budget: Arc<QueueBudget>,
     /// Ends the wait for its next message, while it is live.
     live: Option<AbortHandle>,
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.account.close();
+        self.budget.close();
         if let Some(live) = self.live.take() {
             live.abort();
         }
@@ -111,14 +111,14 @@ impl Drop for Watch {
 }
 
 /// The next message of a live watch.
-struct Next {
+struct NextMessage {
     id: i64,
     stream: Option<WatchStream>,
 }
 
 type Received = (i64, Option<Result<WatchMessage, Error>>, WatchStream);
 
-impl Future for Next {
+impl Future for NextMessage {
     type Output = Received;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Received> {
@@ -135,15 +135,15 @@ impl Future for Next {
 }
 
 /// A request for progress that is not answered yet.
-struct Round {
+struct PendingProgress {
     waiting: BTreeSet<i64>,
     revision: i64,
 }
 
 /// Why a session ends: its client is gone, or is told the status.
-struct End(Option<Status>);
+struct SessionEnd(Option<Status>);
 
-impl From<Status> for End {
+impl From<Status> for SessionEnd {
     fn from(status: Status) -> Self {
         Self(Some(status))
     }
@@ -157,10 +157,10 @@ struct Session {
     next_id: i64,
     queued: Arc<AtomicUsize>,
     watches: BTreeMap<i64, Watch>,
-    live: FuturesUnordered<Abortable<Next>>,
+    live: FuturesUnordered<Abortable<NextMessage>>,
     /// Watches that read history, in turn.
-    behind: VecDeque<i64>,
-    round: Option<Round>,
+    unsynced: VecDeque<i64>,
+    pending_progress: Option<PendingProgress>,
     tick: Interval,
 }
 
@@ -169,7 +169,7 @@ impl Session {
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
-            group: node.group(),
+            group: node.new_watch_group(),
             node,
             out,
             needs_leader,
@@ -177,8 +177,8 @@ impl Session {
             queued: Arc::default(),
             watches: BTreeMap::new(),
             live: FuturesUnordered::new(),
-            behind: VecDeque::new(),
-            round: None,
+            unsynced: VecDeque::new(),
+            pending_progress: None,
             tick,
         }
     }
@@ -186,10 +186,10 @@ impl Session {
     async fn run(mut self, mut requests: Streaming<Asked>) {
         let out = self.out.clone();
         let stopping = self.node.stopping.clone();
-        let End(status) = tokio::select! {
+        let SessionEnd(status) = tokio::select! {
             end = self.serve(&mut requests) => end,
-            () = out.closed() => End(None),
-            () = stopping.cancelled() => refused(Error::Closed).into(),
+            () = out.closed() => SessionEnd(None),
+            () = stopping.cancelled() => into_status(Error::Closed).into(),
         };
         if let Some(status) = status {
             // A client that takes nothing is not waited for.
@@ -197,17 +197,17 @@ impl Session {
         }
     }
 
-    async fn serve(&mut self, requests: &mut Streaming<Asked>) -> End {
+    async fn serve(&mut self, requests: &mut Streaming<Asked>) -> SessionEnd {
         // A client may say that it asks no more, and go on listening.
-        let mut asking = true;
+        let mut requests_open = true;
         loop {
-            let (is_behind, is_live) = (!self.behind.is_empty(), !self.live.is_empty());
-            let ticks = self.needs_leader || self.round.is_some();
+            let (is_behind, is_live) = (!self.unsynced.is_empty(), !self.live.is_empty());
+            let ticks = self.needs_leader || self.pending_progress.is_some();
             let done = tokio::select! {
-                request = requests.message(), if asking => match request {
-                    Ok(Some(request)) => self.answer(request).await,
+                request = requests.message(), if requests_open => match request {
+                    Ok(Some(request)) => self.handle_request(request).await,
                     Ok(None) => {
-                        asking = false;
+                        requests_open = false;
                         Ok(())
                     }
                     // The connection is gone, or speaks nonsense.
@@ -219,7 +219,7 @@ impl Session {
                     Err(_) => Ok(()),
                 },
                 () = std::future::ready(()), if is_behind => self.read_history().await,
-                _ = self.tick.tick(), if ticks => self.look_again().await,
+                _ = self.tick.tick(), if ticks => self.on_tick().await,
             };
             if let Err(end) = done {
                 return end;
@@ -227,64 +227,65 @@ impl Session {
         }
     }
 
-    async fn send(&self, response: WatchResponse) -> Result<(), End> {
-        self.out.send(Ok(response)).await.map_err(|_| End(None))
+    async fn send(&self, response: WatchResponse) -> Result<(), SessionEnd> {
+        self.out.send(Ok(response)).await.map_err(|_| SessionEnd(None))
     }
 
-    fn now(&self) -> WatchResponse {
-        WatchResponse { header: Some(self.node.header_now()), ..WatchResponse::default() }
+    fn empty_response(&self) -> WatchResponse {
+        WatchResponse { header: Some(self.node.current_header()), ..WatchResponse::default() }
     }
 
-    async fn answer(&mut self, request: Asked) -> Result<(), End> {
+    async fn handle_request(&mut self, request: Asked) -> Result<(), SessionEnd> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })) => {
-                if !self.forget(watch_id) {
+                if !self.remove_watch(watch_id) {
                     return Ok(());
                 }
-                self.send(WatchResponse { watch_id, canceled: true, ..self.now() }).await?;
-                self.finish_round().await
+                self.send(WatchResponse { watch_id, canceled: true, ..self.empty_response() }).await?;
+                self.finish_progress().await
             }
             Some(RequestUnion::ProgressRequest(_)) => {
                 let waiting = self.watches.keys().copied().collect();
-                self.round = Some(Round { waiting, revision: self.node.store.store.revision() });
-                self.finish_round().await?;
-                self.look_again().await
+                self.pending_progress =
+                    Some(PendingProgress { waiting, revision: self.node.store.store.revision() });
+                self.finish_progress().await?;
+                self.on_tick().await
             }
             None => Ok(()),
         }
     }
 
-    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), End> {
-        let (asked_id, fragment) = (create.watch_id, create.fragment);
+    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), SessionEnd> {
+        let (requested_id, fragment) = (create.watch_id, create.fragment);
         let mut request = convert::watch_from_pb(create, self.group);
-        let refusal = self.refusal(asked_id, &request);
-        let now = self.now();
-        if let Some(cancel_reason) = refusal {
+        let rejection = self.rejection_reason(requested_id, &request);
+        let response = self.empty_response();
+        if let Some(cancel_reason) = rejection {
             let (watch_id, created, canceled) = (NO_WATCH, true, true);
-            return self.send(WatchResponse { watch_id, created, canceled, cancel_reason, ..now }).await;
+            return self.send(WatchResponse { watch_id, created, canceled, cancel_reason, ..response }).await;
         }
-        let id = if asked_id == 0 { self.free_id() } else { asked_id };
-        let newest = now.header.map_or(0, |header| header.revision);
+        let id = if requested_id == 0 { self.free_id() } else { requested_id };
+        let newest = response.header.map_or(0, |header| header.revision);
         if request.start_revision == 0 {
             request.start_revision = newest + 1;
         }
-        let next = request.start_revision;
-        let account = Account::new(&self.queued, STREAM_QUEUE_BYTES);
-        self.watches.insert(id, Watch { request, fragment, next, account, live: None });
-        if let Some(round) = &mut self.round {
-            round.waiting.insert(id);
+        let next_revision = request.start_revision;
+        let budget = QueueBudget::new(&self.queued, STREAM_QUEUE_BYTES);
+        self.watches.insert(id, Watch { request, fragment, next_revision, budget, live: None });
+        if let Some(pending) = &mut self.pending_progress {
+            pending.waiting.insert(id);
         }
-        self.send(WatchResponse { watch_id: id, created: true, ..now }).await?;
-        if next > newest { self.go_live(id).await } else { self.fall_behind(id) }
+        self.send(WatchResponse { watch_id: id, created: true, ..response }).await?;
+        if next_revision > newest { self.go_live(id).await } else { self.mark_unsynced(id) }
     }
 
     /// Why a watch cannot be.
-    fn refusal(&self, asked_id: i64, request: &WatchRequest) -> Option<String> {
+    fn rejection_reason(&self, requested_id: i64, request: &WatchRequest) -> Option<String> {
         if self.watches.len() >= WATCHES_PER_STREAM_MAX {
             return Some(Error::TooManyRequests.to_string());
         }
-        if asked_id != 0 && (asked_id == NO_WATCH || self.watches.contains_key(&asked_id)) {
+        if requested_id != 0 && (requested_id == NO_WATCH || self.watches.contains_key(&requested_id)) {
             return Some(DUPLICATE_ID.into());
         }
         if matches!(&request.range, KeyRange::Range(begin, end) if begin >= end) {
@@ -303,28 +304,28 @@ impl Session {
     }
 
     /// Ends a watch; answers whether there was one.
-    fn forget(&mut self, id: i64) -> bool {
-        self.behind.retain(|behind| *behind != id);
-        if let Some(round) = &mut self.round {
-            round.waiting.remove(&id);
+    fn remove_watch(&mut self, id: i64) -> bool {
+        self.unsynced.retain(|behind| *behind != id);
+        if let Some(pending) = &mut self.pending_progress {
+            pending.waiting.remove(&id);
         }
         self.watches.remove(&id).is_some()
     }
 
-    fn fall_behind(&mut self, id: i64) -> Result<(), End> {
-        self.behind.push_back(id);
+    fn mark_unsynced(&mut self, id: i64) -> Result<(), SessionEnd> {
+        self.unsynced.push_back(id);
         Ok(())
     }
 
     /// Joins the live feed, from the first revision that was not delivered yet.
-    async fn go_live(&mut self, id: i64) -> Result<(), End> {
+    async fn go_live(&mut self, id: i64) -> Result<(), SessionEnd> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
-        watch.account.close();
-        watch.account = Account::new(&self.queued, STREAM_QUEUE_BYTES);
-        let request = WatchRequest { start_revision: watch.next, ..watch.request.clone() };
-        let account = Some(watch.account.clone());
-        let limits = QueueLimits { messages: QUEUE_MESSAGES, bytes: QUEUE_BYTES, account };
-        match self.node.store.watch_within(request, limits) {
+        watch.budget.close();
+        watch.budget = QueueBudget::new(&self.queued, STREAM_QUEUE_BYTES);
+        let request = WatchRequest { start_revision: watch.next_revision, ..watch.request.clone() };
+        let budget = Some(watch.budget.clone());
+        let limits = QueueLimits { messages: QUEUE_MESSAGES, bytes: QUEUE_BYTES, budget };
+        match self.node.store.watch_with_limits(request, limits) {
             Ok(stream) => {
                 self.wait_for(id, stream);
                 Ok(())
@@ -337,21 +338,21 @@ impl Session {
         let Some(watch) = self.watches.get_mut(&id) else { return };
         let (handle, registration) = AbortHandle::new_pair();
         watch.live = Some(handle);
-        self.live.push(Abortable::new(Next { id, stream: Some(stream) }, registration));
+        self.live.push(Abortable::new(NextMessage { id, stream: Some(stream) }, registration));
     }
 
     /// Delivers a message of the live feed, and those that wait behind it as far as one
     /// response goes.
-    async fn deliver(&mut self, (id, first, mut stream): Received) -> Result<(), End> {
+    async fn deliver(&mut self, (id, first, mut stream): Received) -> Result<(), SessionEnd> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
         watch.live = None;
-        let (mut events, mut bytes, mut next) = (Vec::new(), 0, watch.next);
+        let (mut events, mut bytes, mut next) = (Vec::new(), 0, watch.next_revision);
         let mut progress = None;
         let mut item = first;
         let ended = loop {
             match item {
                 Some(Ok(message)) => {
-                    watch.account.received(&message);
+                    watch.budget.release(&message);
                     bytes += message_bytes(&message);
                     match message {
                         WatchMessage::Events { revision, events: more } => {
@@ -373,7 +374,7 @@ impl Session {
                 Err(mpsc::error::TryRecvError::Disconnected) => None,
             };
         };
-        self.report(id, events, next).await?;
+        self.send_events(id, events, next).await?;
         if let Some(revision) = progress {
             self.progress(id, revision).await?;
         }
@@ -382,42 +383,43 @@ impl Session {
                 self.wait_for(id, stream);
                 Ok(())
             }
-            Some(Error::WatchLagging) => self.fall_behind(id),
+            Some(Error::WatchLagging) => self.mark_unsynced(id),
             Some(error) => self.end_watch(id, error).await,
         }
     }
 
     /// One step of history for the watch whose turn it is.
-    async fn read_history(&mut self) -> Result<(), End> {
-        let Some(id) = self.behind.pop_front() else { return Ok(()) };
+    async fn read_history(&mut self) -> Result<(), SessionEnd> {
+        let Some(id) = self.unsynced.pop_front() else { return Ok(()) };
         let Some(watch) = self.watches.get(&id) else { return Ok(()) };
         let request = &watch.request;
-        let history = match self.node.store.store.history(&request.range, watch.next, request.prev_kv) {
-            Ok(history) => history,
-            Err(error) => return self.end_watch(id, error).await,
-        };
-        let (filters, next) = (request.filters, watch.next.max(history.next));
+        let history =
+            match self.node.store.store.history(&request.range, watch.next_revision, request.prev_kv) {
+                Ok(history) => history,
+                Err(error) => return self.end_watch(id, error).await,
+            };
+        let (filters, next) = (request.filters, watch.next_revision.max(history.next));
         let (mut events, mut bytes) = (Vec::new(), 0);
-        for message in history.messages.into_iter().filter_map(|message| select(filters, message)) {
+        for message in history.messages.into_iter().filter_map(|message| apply_filters(filters, message)) {
             bytes += message_bytes(&message);
             if let WatchMessage::Events { revision, events: more } = message {
                 events.extend(more);
                 if bytes >= RESPONSE_BYTES {
-                    self.report(id, std::mem::take(&mut events), revision + 1).await?;
+                    self.send_events(id, std::mem::take(&mut events), revision + 1).await?;
                     bytes = 0;
                 }
             }
         }
-        self.report(id, events, next).await?;
+        self.send_events(id, events, next).await?;
         // A long history must not keep a thread from others.
         tokio::task::yield_now().await;
-        if history.is_complete { self.go_live(id).await } else { self.fall_behind(id) }
+        if history.is_complete { self.go_live(id).await } else { self.mark_unsynced(id) }
     }
 
     /// Sends a watch's events, if there are any; everything before `next` is delivered then.
-    async fn report(&mut self, id: i64, events: Vec<Event>, next: i64) -> Result<(), End> {
+    async fn send_events(&mut self, id: i64, events: Vec<Event>, next: i64) -> Result<(), SessionEnd> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
-        watch.next = next;
+        watch.next_revision = next;
         if events.is_empty() {
             return Ok(());
         }
@@ -425,22 +427,22 @@ impl Session {
         let events = events.into_iter().map(convert::event_to_pb).collect();
         let response =
             WatchResponse { header: Some(header), watch_id: id, events, ..WatchResponse::default() };
-        let most = if watch.fragment { REQUEST_BYTES_MAX } else { usize::MAX };
-        for response in fragments(response, most) {
+        let bytes_max = if watch.fragment { REQUEST_BYTES_MAX } else { usize::MAX };
+        for response in fragments(response, bytes_max) {
             self.send(response).await?;
         }
         Ok(())
     }
 
     /// A watch has everything up to `revision`.
-    async fn progress(&mut self, id: i64, revision: i64) -> Result<(), End> {
+    async fn progress(&mut self, id: i64, revision: i64) -> Result<(), SessionEnd> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
-        watch.next = watch.next.max(revision + 1);
-        if let Some(round) = &mut self.round
-            && round.waiting.remove(&id)
+        watch.next_revision = watch.next_revision.max(revision + 1);
+        if let Some(pending) = &mut self.pending_progress
+            && pending.waiting.remove(&id)
         {
-            round.revision = round.revision.min(revision);
-            return self.finish_round().await;
+            pending.revision = pending.revision.min(revision);
+            return self.finish_progress().await;
         }
         if !watch.request.progress_notify {
             return Ok(());
@@ -450,45 +452,52 @@ impl Session {
     }
 
     /// Answers a request for progress once all watches have it.
-    async fn finish_round(&mut self) -> Result<(), End> {
-        let Some(round) = self.round.take_if(|round| round.waiting.is_empty()) else { return Ok(()) };
-        let header = Some(self.node.header(round.revision));
+    async fn finish_progress(&mut self) -> Result<(), SessionEnd> {
+        let Some(pending) = self.pending_progress.take_if(|pending| pending.waiting.is_empty()) else {
+            return Ok(());
+        };
+        let header = Some(self.node.header(pending.revision));
         self.send(WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() }).await
     }
 
-    async fn look_again(&mut self) -> Result<(), End> {
+    async fn on_tick(&mut self) -> Result<(), SessionEnd> {
         if self.needs_leader && self.node.store.leader().is_none() {
-            return Err(refused(Error::NoLeader).into());
+            return Err(into_status(Error::NoLeader).into());
         }
-        if self.round.is_some() {
-            self.node.store.watch_progress(self.group).await.map_err(refused)?;
+        if self.pending_progress.is_some() {
+            self.node.store.watch_progress(self.group).await.map_err(into_status)?;
         }
         Ok(())
     }
 
     /// Tells why a watch ends; a store that closes ends the stream.
-    async fn end_watch(&mut self, id: i64, error: Error) -> Result<(), End> {
+    async fn end_watch(&mut self, id: i64, error: Error) -> Result<(), SessionEnd> {
         if error == Error::Closed {
-            return Err(refused(error).into());
+            return Err(into_status(error).into());
         }
-        self.forget(id);
+        self.remove_watch(id);
         let compact_revision = match error {
             Error::Compacted { compact_revision } => compact_revision,
             _ => 0,
         };
         let cancel_reason = error.to_string();
-        let ended =
-            WatchResponse { watch_id: id, canceled: true, compact_revision, cancel_reason, ..self.now() };
+        let ended = WatchResponse {
+            watch_id: id,
+            canceled: true,
+            compact_revision,
+            cancel_reason,
+            ..self.empty_response()
+        };
         self.send(ended).await?;
-        self.finish_round().await
+        self.finish_progress().await
     }
 }
 
 /// Splits a response that is larger than `most` bytes between events; all parts but the last
 /// say that more follows.
-fn fragments(mut response: WatchResponse, most: usize) -> Vec<WatchResponse> {
+fn fragments(mut response: WatchResponse, bytes_max: usize) -> Vec<WatchResponse> {
     let size = |event: &mvccpb::Event| event.encoded_len() + 8;
-    if most == usize::MAX || response.events.iter().map(size).sum::<usize>() <= most {
+    if bytes_max == usize::MAX || response.events.iter().map(size).sum::<usize>() <= bytes_max {
         return vec![response];
     }
     let events = std::mem::take(&mut response.events);
@@ -496,7 +505,7 @@ fn fragments(mut response: WatchResponse, most: usize) -> Vec<WatchResponse> {
     let mut bytes = 0;
     for event in events {
         let event_bytes = size(&event);
-        if bytes > 0 && bytes + event_bytes > most {
+        if bytes > 0 && bytes + event_bytes > bytes_max {
             if let Some(part) = parts.last_mut() {
                 part.fragment = true;
             }
@@ -526,8 +535,8 @@ mod tests {
             events: sizes.iter().map(|n| event(*n)).collect(),
             ..Default::default()
         };
-        let split = |sizes: &[usize], most| -> Vec<(usize, bool)> {
-            let parts = fragments(response(sizes), most);
+        let split = |sizes: &[usize], bytes_max| -> Vec<(usize, bool)> {
+            let parts = fragments(response(sizes), bytes_max);
             assert!(parts.iter().all(|part| part.watch_id == 7));
             parts.iter().map(|part| (part.events.len(), part.fragment)).collect()
         };

@@ -15,7 +15,7 @@ pub(super) struct TooLarge;
 #[derive(Debug)]
 pub(super) struct Assembler {
     /// First revision that was not told; 0 until etcd says what "from now on" is.
-    next: i64,
+    next_revision: i64,
     /// Changes of one revision, of which more may come.
     pending: Vec<Event>,
     pending_bytes: usize,
@@ -24,26 +24,26 @@ pub(super) struct Assembler {
 impl Assembler {
     /// A watch from `start_revision` on; 0 or less means from now on.
     pub(super) fn new(start_revision: i64) -> Self {
-        Self { next: start_revision.max(0), pending: Vec::new(), pending_bytes: 0 }
+        Self { next_revision: start_revision.max(0), pending: Vec::new(), pending_bytes: 0 }
     }
 
     /// Where a new connection has to go on. What came in parts is forgotten and comes again.
     pub(super) fn resume(&mut self) -> i64 {
         self.pending.clear();
         self.pending_bytes = 0;
-        self.next
+        self.next_revision
     }
 
     /// etcd has created the watch, at this revision.
     pub(super) fn created(&mut self, revision: i64) {
-        if self.next == 0 {
-            self.next = revision + 1;
+        if self.next_revision == 0 {
+            self.next_revision = revision + 1;
         }
     }
 
     /// Takes changes. etcd tells a revision in one response, or in consecutive fragments of
     /// one: `complete` says whether this is the last fragment.
-    pub(super) fn events(
+    pub(super) fn push_events(
         &mut self,
         events: Vec<Event>,
         complete: bool,
@@ -55,7 +55,7 @@ impl Assembler {
                 self.flush(messages);
             }
             // Some versions repeat old changes to a watch that begins in the future.
-            if revision < self.next {
+            if revision < self.next_revision {
                 continue;
             }
             self.pending_bytes += event_bytes(&event);
@@ -72,11 +72,12 @@ impl Assembler {
 
     /// etcd says that everything up to `revision` was sent; answers whether that is news.
     pub(super) fn progress(&mut self, revision: i64) -> bool {
-        let sound = self.pending.is_empty() && self.next > 0 && revision + 1 >= self.next;
-        if sound {
-            self.next = revision + 1;
+        let is_valid =
+            self.pending.is_empty() && self.next_revision > 0 && revision + 1 >= self.next_revision;
+        if is_valid {
+            self.next_revision = revision + 1;
         }
-        sound
+        is_valid
     }
 
     fn revision(&self) -> Option<i64> {
@@ -85,7 +86,7 @@ impl Assembler {
 
     fn flush(&mut self, messages: &mut Vec<WatchMessage>) {
         let Some(revision) = self.revision() else { return };
-        self.next = revision + 1;
+        self.next_revision = revision + 1;
         self.pending_bytes = 0;
         messages.push(WatchMessage::Events { revision, events: std::mem::take(&mut self.pending) });
     }
@@ -116,7 +117,7 @@ mod tests {
     fn take(assembler: &mut Assembler, events: &[(i64, &str)], complete: bool) -> Vec<(i64, usize)> {
         let events = events.iter().map(|(revision, key)| event(*revision, key)).collect();
         let mut messages = Vec::new();
-        assembler.events(events, complete, &mut messages).unwrap();
+        assembler.push_events(events, complete, &mut messages).unwrap();
         messages
             .iter()
             .map(|message| match message {
@@ -163,6 +164,6 @@ mod tests {
         let mut assembler = Assembler::new(1);
         let mut large = event(1, "a");
         large.kv.value = vec![0; REVISION_BYTES_MAX].into();
-        assert_eq!(assembler.events(vec![large], true, &mut Vec::new()), Err(TooLarge));
+        assert_eq!(assembler.push_events(vec![large], true, &mut Vec::new()), Err(TooLarge));
     }
 }

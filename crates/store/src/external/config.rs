@@ -58,16 +58,16 @@ pub enum ExternalError {
     #[error("no endpoint of etcd is given")]
     NoEndpoints,
     /// An endpoint that cannot be one.
-    #[error("{endpoint:?} is no endpoint of etcd: {why}")]
+    #[error("{endpoint:?} is no endpoint of etcd: {reason}")]
     BadEndpoint {
         /// As it was given.
         endpoint: String,
         /// What is wrong with it.
-        why: &'static str,
+        reason: &'static str,
     },
     /// TLS without a way to know the server.
     #[error("{0} needs the certificate of its authority (--datastore-cafile)")]
-    NoAuthority(String),
+    NoCa(String),
     /// Certificates or keys that cannot be used.
     #[error("TLS to etcd: {0}")]
     Tls(String),

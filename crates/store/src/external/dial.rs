@@ -41,12 +41,12 @@ pub(super) fn channels(config: &ExternalConfig) -> Result<Vec<(String, Channel)>
     if config.endpoints.is_empty() {
         return Err(ExternalError::NoEndpoints);
     }
-    let tls = tls(config)?;
+    let tls = tls_connector(config)?;
     config.endpoints.iter().map(|endpoint| Ok((endpoint.clone(), channel(endpoint, config, &tls)?))).collect()
 }
 
 fn channel(url: &str, config: &ExternalConfig, tls: &Option<TlsConnector>) -> Result<Channel, ExternalError> {
-    let bad = |why: &'static str| ExternalError::BadEndpoint { endpoint: url.to_owned(), why };
+    let bad = |reason: &'static str| ExternalError::BadEndpoint { endpoint: url.to_owned(), reason };
     let uri: Uri = url.parse().map_err(|_| bad("it is not a URL"))?;
     let secure = match uri.scheme_str() {
         Some("http") => false,
@@ -61,12 +61,12 @@ fn channel(url: &str, config: &ExternalConfig, tls: &Option<TlsConnector>) -> Re
     let tls = if secure {
         let name =
             ServerName::try_from(host.clone()).map_err(|_| bad("its host cannot be in a certificate"))?;
-        let connector = tls.clone().ok_or_else(|| ExternalError::NoAuthority(url.to_owned()))?;
+        let connector = tls.clone().ok_or_else(|| ExternalError::NoCa(url.to_owned()))?;
         Some((connector, name))
     } else {
         None
     };
-    let dial = Dial {
+    let dialer = Dialer {
         url: url.into(),
         host: host.into(),
         port: uri.port_u16().unwrap_or(CLIENT_PORT),
@@ -78,18 +78,18 @@ fn channel(url: &str, config: &ExternalConfig, tls: &Option<TlsConnector>) -> Re
         .keep_alive_timeout(config.keepalive_timeout)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    Ok(endpoint.connect_with_connector_lazy(dial))
+    Ok(endpoint.connect_with_connector_lazy(dialer))
 }
 
 /// TLS settings, if an authority is given.
-fn tls(config: &ExternalConfig) -> Result<Option<TlsConnector>, ExternalError> {
+fn tls_connector(config: &ExternalConfig) -> Result<Option<TlsConnector>, ExternalError> {
     let Some(ca_pem) = &config.ca_pem else {
         if config.cert_pem.is_some() || config.key_pem.is_some() {
             return Err(ExternalError::Tls("a client certificate needs the authority of etcd too".into()));
         }
         return Ok(None);
     };
-    let failed = |what: &str, why: &dyn std::fmt::Display| ExternalError::Tls(format!("{what}: {why}"));
+    let failed = |what: &str, reason: &dyn std::fmt::Display| ExternalError::Tls(format!("{what}: {reason}"));
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
         let certificate = certificate.map_err(|e| failed("the authority's file", &e))?;
@@ -127,7 +127,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Makes connections to one endpoint.
 #[derive(Clone)]
-struct Dial {
+struct Dialer {
     url: Arc<str>,
     host: Arc<str>,
     port: u16,
@@ -135,15 +135,15 @@ struct Dial {
     tls: Option<(TlsConnector, ServerName<'static>)>,
 }
 
-impl Dial {
+impl Dialer {
     async fn connect(self) -> io::Result<TokioIo<Box<dyn Stream>>> {
         let url = self.url.clone();
         let failed = |e: io::Error| io::Error::new(e.kind(), format!("{url}: {e}"));
-        let late =
+        let timed_out =
             || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {:?}", self.timeout));
         match tokio::time::timeout(self.timeout, self.stream()).await {
             Ok(stream) => stream.map(TokioIo::new).map_err(failed),
-            Err(_) => Err(failed(late())),
+            Err(_) => Err(failed(timed_out())),
         }
     }
 
@@ -157,7 +157,7 @@ impl Dial {
     }
 }
 
-impl Service<Uri> for Dial {
+impl Service<Uri> for Dialer {
     type Response = TokioIo<Box<dyn Stream>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;

@@ -11,9 +11,9 @@ use crate::{etcd::status::from_status, kv::Error};
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// etcd refused it; nothing happened, and asking again gives the same answer.
-    Refused(Error),
+    Rejected(Error),
     /// Nothing happened; another member, or a later moment, may serve it.
-    NotDone(Error),
+    NotExecuted(Error),
     /// It may or may not have happened.
     Unknown(Error),
 }
@@ -22,7 +22,7 @@ impl Failure {
     /// The error alone.
     pub(super) fn into_error(self) -> Error {
         match self {
-            Self::Refused(error) | Self::NotDone(error) | Self::Unknown(error) => error,
+            Self::Rejected(error) | Self::NotExecuted(error) | Self::Unknown(error) => error,
         }
     }
 }
@@ -31,25 +31,25 @@ impl Failure {
 /// not tell here.
 pub(super) fn classify(status: &Status) -> Failure {
     if let Some(refused) = connect_error(status) {
-        return Failure::NotDone(Error::Unavailable(refused));
+        return Failure::NotExecuted(Error::Unavailable(refused));
     }
     let message = status.message();
     match from_status(status) {
         // Only said before a request is proposed.
-        error @ (Error::NoLeader | Error::NotLeader | Error::TooManyRequests) => Failure::NotDone(error),
+        error @ (Error::NoLeader | Error::NotLeader | Error::TooManyRequests) => Failure::NotExecuted(error),
         error @ (Error::LeaderChanged | Error::Timeout | Error::Unhealthy) => Failure::Unknown(error),
         // grpc-go's own limit, before etcd sees the request.
-        Error::Io(_) if message.contains("larger than max") => Failure::Refused(Error::RequestTooLarge),
-        Error::Io(_) if broke_off(status.code()) && !message.starts_with("etcdserver: ") => {
+        Error::Io(_) if message.contains("larger than max") => Failure::Rejected(Error::RequestTooLarge),
+        Error::Io(_) if is_interrupted(status.code()) && !message.starts_with("etcdserver: ") => {
             tracing::debug!(%status, "a request to etcd broke off");
             Failure::Unknown(Error::LeaderChanged)
         }
-        error => Failure::Refused(error),
+        error => Failure::Rejected(error),
     }
 }
 
 /// Codes of requests whose connection, or whose server, came to an end.
-fn broke_off(code: Code) -> bool {
+fn is_interrupted(code: Code) -> bool {
     matches!(code, Code::Unknown | Code::Internal | Code::Cancelled | Code::Aborted | Code::ResourceExhausted)
 }
 
@@ -66,7 +66,7 @@ fn connect_error(status: &Status) -> Option<String> {
 }
 
 /// The error of a cancelled watch, by the reason that etcd gives.
-pub(super) fn of_cancellation(reason: &str) -> Failure {
+pub(super) fn classify_cancellation(reason: &str) -> Failure {
     // Some versions put the whole gRPC error into it.
     let message = reason.rsplit("desc = ").next().unwrap_or(reason);
     classify(&Status::new(Code::FailedPrecondition, message))
@@ -85,27 +85,27 @@ mod tests {
             (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
         ];
         for (code, message) in cases {
-            let Failure::Refused(error) = classify(&Status::new(code, message)) else {
+            let Failure::Rejected(error) = classify(&Status::new(code, message)) else {
                 panic!("{message} is a refusal")
             };
             assert_eq!(error.to_string(), message);
         }
         let unavailable = |message: &str| classify(&Status::new(Code::Unavailable, message));
-        assert_eq!(unavailable("etcdserver: no leader"), Failure::NotDone(Error::NoLeader));
+        assert_eq!(unavailable("etcdserver: no leader"), Failure::NotExecuted(Error::NoLeader));
         assert_eq!(unavailable("etcdserver: leader changed"), Failure::Unknown(Error::LeaderChanged));
         let late = "etcdserver: request timed out, possibly due to connection lost";
         assert_eq!(unavailable(late), Failure::Unknown(Error::Timeout));
         assert_eq!(unavailable("transport is closing"), Failure::Unknown(Error::LeaderChanged));
         let denied = classify(&Status::new(Code::PermissionDenied, "etcdserver: permission denied"));
-        assert!(matches!(denied, Failure::Refused(Error::Io(_))), "{denied:?}");
+        assert!(matches!(denied, Failure::Rejected(Error::Io(_))), "{denied:?}");
         let cancelled = "rpc error: code = Unavailable desc = etcdserver: no leader";
-        assert_eq!(of_cancellation(cancelled), Failure::NotDone(Error::NoLeader));
+        assert_eq!(classify_cancellation(cancelled), Failure::NotExecuted(Error::NoLeader));
     }
 
     #[test]
     fn a_refused_connection_did_nothing() {
         let refused = ConnectError("connection refused".into());
         let failure = classify(&Status::from_error(Box::new(refused)));
-        assert_eq!(failure, Failure::NotDone(Error::Unavailable("connection refused".into())));
+        assert_eq!(failure, Failure::NotExecuted(Error::Unavailable("connection refused".into())));
     }
 }

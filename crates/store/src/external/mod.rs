@@ -34,7 +34,7 @@ use tonic::{Response, Status};
 
 pub use self::config::{ExternalConfig, ExternalError};
 use self::{
-    pool::{Pool, RetryPolicy, with_leader},
+    pool::{Pool, RetryPolicy, require_leader},
     shared::{Shared, kv_client, lease_client, member_status},
 };
 use crate::{
@@ -62,41 +62,41 @@ impl External {
     /// See [`ExternalError`].
     pub fn connect(config: ExternalConfig) -> BoxFuture<'static, Result<Arc<Self>, ExternalError>> {
         // Compiled here, not in each crate that awaits it.
-        Box::pin(Self::join(config))
+        Box::pin(Self::connect_inner(config))
     }
 
-    async fn join(config: ExternalConfig) -> Result<Arc<Self>, ExternalError> {
+    async fn connect_inner(config: ExternalConfig) -> Result<Arc<Self>, ExternalError> {
         let pool = Pool::new(dial::channels(&config)?, config.request_timeout);
         let shared = Shared::new(pool);
         let members = shared.pool.members();
-        let answers = join_all(members.iter().map(|member| async {
+        let results = join_all(members.iter().map(|member| async {
             timeout(config.request_timeout, member_status(member.channel.clone())).await
         }));
-        let mut answering: Vec<usize> = Vec::new();
+        let mut reachable: Vec<usize> = Vec::new();
         let mut failures = Vec::new();
-        for (index, answer) in answers.await.into_iter().enumerate() {
+        for (index, result) in results.await.into_iter().enumerate() {
             let url = &members[index].url;
-            match answer {
+            match result {
                 Ok(Ok(status)) => {
-                    shared.admit(
+                    shared.check_status(
                         url,
                         &status,
-                        answering.first().map(|first| members[*first].url.as_str()),
+                        reachable.first().map(|first| members[*first].url.as_str()),
                     )?;
-                    answering.push(index);
+                    reachable.push(index);
                 }
-                Ok(Err(status)) => failures.push(reason(url, &status)),
+                Ok(Err(status)) => failures.push(endpoint_error(url, &status)),
                 Err(_) => failures.push(format!("{url}: no answer within {:?}", config.request_timeout)),
             }
         }
-        if answering.is_empty() {
+        if reachable.is_empty() {
             return Err(ExternalError::Unreachable(failures));
         }
         for failure in &failures {
             tracing::warn!("an endpoint of etcd does not answer: {failure}");
         }
         // Several clients of one cluster spread over its members.
-        shared.pool.choose(answering[rand::random_range(0..answering.len())]);
+        shared.pool.set_current(reachable[rand::random_range(0..reachable.len())]);
         Ok(Arc::new(Self { shared: Arc::new(shared) }))
     }
 
@@ -111,9 +111,9 @@ impl External {
 }
 
 /// A failure of an endpoint, which is named once.
-fn reason(url: &str, status: &Status) -> String {
+fn endpoint_error(url: &str, status: &Status) -> String {
     let error = failure::classify(status).into_error();
-    let text = if let Error::Unavailable(why) = error { why } else { status.message().to_owned() };
+    let text = if let Error::Unavailable(reason) = error { reason } else { status.message().to_owned() };
     if text.starts_with(url) { text } else { format!("{url}: {text}") }
 }
 
@@ -124,7 +124,7 @@ impl Kv for External {
             check::range(&request)?;
             match self.shared.range(&request).await {
                 Ok(response) => Ok(response),
-                Err(error) => Err(self.shared.explain(error).await),
+                Err(error) => Err(self.shared.fill_compact_revision(error).await),
             }
         })
     }
@@ -133,16 +133,16 @@ impl Kv for External {
         Box::pin(async move {
             self.check_open()?;
             check::txn(&request)?;
-            let repeat =
-                if check::is_read_only(&request) { RetryPolicy::Always } else { RetryPolicy::IfNotDone };
+            let retry =
+                if check::is_read_only(&request) { RetryPolicy::Always } else { RetryPolicy::IfNotExecuted };
             let wire = convert::txn_to_pb(&request);
-            let answer = self.shared.pool.call(repeat, |channel| {
-                let request = with_leader(wire.clone());
+            let result = self.shared.pool.call(retry, |channel| {
+                let request = require_leader(wire.clone());
                 async move { kv_client(channel).txn(request).await }
             });
-            match answer.await {
+            match result.await {
                 Ok(response) => convert::txn_response_from_pb(response),
-                Err(error) => Err(self.shared.explain(error).await),
+                Err(error) => Err(self.shared.fill_compact_revision(error).await),
             }
         })
     }
@@ -169,7 +169,11 @@ impl Kv for External {
     }
 
     fn tracking(&self) -> Tracking {
-        if self.shared.old.load(Ordering::Relaxed) { Tracking::Reads } else { Tracking::Progress }
+        if self.shared.unreliable_progress.load(Ordering::Relaxed) {
+            Tracking::Reads
+        } else {
+            Tracking::Progress
+        }
     }
 
     fn lease_grant(&self, id: i64, ttl_s: i64) -> BoxFuture<'_, Result<Lease, Error>> {
@@ -178,11 +182,11 @@ impl Kv for External {
             if ttl_s > LEASE_TTL_S_MAX {
                 return Err(Error::LeaseTtlTooLarge);
             }
-            let answer = self.shared.pool.call(RetryPolicy::IfNotDone, |channel| async move {
-                let request = with_leader(pb::LeaseGrantRequest { ttl: ttl_s.max(1), id });
+            let result = self.shared.pool.call(RetryPolicy::IfNotExecuted, |channel| async move {
+                let request = require_leader(pb::LeaseGrantRequest { ttl: ttl_s.max(1), id });
                 lease_client(channel).lease_grant(request).await
             });
-            let lease = answer.await?;
+            let lease = result.await?;
             Ok(Lease { id: lease.id, ttl_s: lease.ttl })
         })
     }
@@ -190,23 +194,23 @@ impl Kv for External {
     fn lease_revoke(&self, id: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(RetryPolicy::IfNotDone, |channel| async move {
-                lease_client(channel).lease_revoke(with_leader(pb::LeaseRevokeRequest { id })).await
+            let result = self.shared.pool.call(RetryPolicy::IfNotExecuted, |channel| async move {
+                lease_client(channel).lease_revoke(require_leader(pb::LeaseRevokeRequest { id })).await
             });
-            answer.await.map(drop)
+            result.await.map(drop)
         })
     }
 
     fn lease_keep_alive(&self, id: i64) -> BoxFuture<'_, Result<Lease, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
+            let result = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
                 let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
-                let stream = lease_client(channel).lease_keep_alive(with_leader(once)).await?;
+                let stream = lease_client(channel).lease_keep_alive(require_leader(once)).await?;
                 let first = stream.into_inner().message().await?;
                 first.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended"))
             });
-            let lease = answer.await?;
+            let lease = result.await?;
             if lease.ttl <= 0 { Err(Error::LeaseNotFound) } else { Ok(Lease { id, ttl_s: lease.ttl }) }
         })
     }
@@ -214,21 +218,21 @@ impl Kv for External {
     fn lease_time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<LeaseInfo, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
-                let request = with_leader(pb::LeaseTimeToLiveRequest { id, keys });
+            let result = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
+                let request = require_leader(pb::LeaseTimeToLiveRequest { id, keys });
                 lease_client(channel).lease_time_to_live(request).await
             });
-            wire::lease_info(answer.await?)
+            wire::lease_info(result.await?)
         })
     }
 
     fn lease_list(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
-                lease_client(channel).lease_leases(with_leader(pb::LeaseLeasesRequest {})).await
+            let result = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
+                lease_client(channel).lease_leases(require_leader(pb::LeaseLeasesRequest {})).await
             });
-            let mut ids: Vec<i64> = answer.await?.leases.into_iter().map(|lease| lease.id).collect();
+            let mut ids: Vec<i64> = result.await?.leases.into_iter().map(|lease| lease.id).collect();
             ids.sort_unstable();
             Ok(ids)
         })
@@ -237,16 +241,16 @@ impl Kv for External {
     fn compact(&self, revision: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(RetryPolicy::IfNotDone, |channel| async move {
-                let request = with_leader(pb::CompactionRequest { revision, physical: false });
+            let result = self.shared.pool.call(RetryPolicy::IfNotExecuted, |channel| async move {
+                let request = require_leader(pb::CompactionRequest { revision, physical: false });
                 kv_client(channel).compact(request).await
             });
-            match answer.await {
+            match result.await {
                 Ok(_) => {
-                    self.shared.compacted(revision);
+                    self.shared.record_compaction(revision);
                     Ok(())
                 }
-                Err(error) => Err(self.shared.explain(error).await),
+                Err(error) => Err(self.shared.fill_compact_revision(error).await),
             }
         })
     }
@@ -254,10 +258,10 @@ impl Kv for External {
     fn status(&self) -> BoxFuture<'_, Result<StoreStatus, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let answer = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
+            let result = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
                 member_status(channel).await.map(Response::new)
             });
-            let status = answer.await?;
+            let status = result.await?;
             let compact_revision = self.shared.compact_revision().await?;
             let header = status.header.unwrap_or_default();
             Ok(StoreStatus {

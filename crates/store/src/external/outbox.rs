@@ -13,15 +13,15 @@ use crate::{
 pub(super) struct Outbox {
     sender: mpsc::Sender<Result<WatchMessage, Error>>,
     /// Sizes of the messages that wait, oldest first.
-    waiting: VecDeque<usize>,
-    waiting_bytes: usize,
+    queued: VecDeque<usize>,
+    queued_bytes: usize,
 }
 
 impl Outbox {
     /// A queue of [`QUEUE_MESSAGES_MAX`] messages, and a place for the reason of its end.
     pub(super) fn new() -> (Self, WatchStream) {
         let (sender, receiver) = mpsc::channel(QUEUE_MESSAGES_MAX + 1);
-        (Self { sender, waiting: VecDeque::new(), waiting_bytes: 0 }, receiver)
+        (Self { sender, queued: VecDeque::new(), queued_bytes: 0 }, receiver)
     }
 
     /// Waits until nobody listens any more.
@@ -38,23 +38,23 @@ impl Outbox {
     /// [`Error::WatchLagging`].
     pub(super) fn send(&mut self, message: WatchMessage) -> bool {
         let free = self.sender.capacity();
-        let waiting = self.sender.max_capacity() - free;
-        while self.waiting.len() > waiting {
-            self.waiting_bytes -= self.waiting.pop_front().unwrap_or_default();
+        let queued = self.sender.max_capacity() - free;
+        while self.queued.len() > queued {
+            self.queued_bytes -= self.queued.pop_front().unwrap_or_default();
         }
-        if free <= 1 || self.waiting_bytes > QUEUE_BYTES_MAX {
+        if free <= 1 || self.queued_bytes > QUEUE_BYTES_MAX {
             self.end(Error::WatchLagging);
             return false;
         }
         let bytes = message_bytes(&message);
-        self.waiting.push_back(bytes);
-        self.waiting_bytes += bytes;
+        self.queued.push_back(bytes);
+        self.queued_bytes += bytes;
         !matches!(self.sender.try_send(Ok(message)), Err(TrySendError::Closed(_)))
     }
 
     /// Says why the watch ends.
-    pub(super) fn end(&self, why: Error) {
+    pub(super) fn end(&self, error: Error) {
         // Whoever watched may be gone.
-        let _ = self.sender.try_send(Err(why));
+        let _ = self.sender.try_send(Err(error));
     }
 }

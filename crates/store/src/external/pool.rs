@@ -18,9 +18,9 @@ use crate::kv::Error;
 /// How long one member may take to answer what another could answer too.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after every member failed, before the first is asked again; it doubles each time.
-pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Longest such pause.
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Which requests may be sent again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(super) enum RetryPolicy {
     /// Those that change nothing, or the same twice as once.
     Always,
     /// All others: only when nothing came of it.
-    IfNotDone,
+    IfNotExecuted,
 }
 
 /// A member of the cluster.
@@ -63,12 +63,12 @@ impl Pool {
     }
 
     /// Uses a member from now on.
-    pub(super) fn choose(&self, index: usize) {
+    pub(super) fn set_current(&self, index: usize) {
         self.current.store(index, Ordering::Relaxed);
     }
 
     /// A member failed: unless somebody did so already, uses the next one.
-    pub(super) fn leave(&self, index: usize) {
+    pub(super) fn fail_over(&self, index: usize) {
         let next = (index + 1) % self.members.len();
         if self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
             && next != index
@@ -87,7 +87,7 @@ impl Pool {
     }
 
     /// Makes a request, of the next member too if the one in use fails and `repeat` allows it.
-    pub(super) async fn call<T, F>(&self, repeat: RetryPolicy, ask: impl Fn(Channel) -> F) -> Result<T, Error>
+    pub(super) async fn call<T, F>(&self, retry: RetryPolicy, send: impl Fn(Channel) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -95,23 +95,23 @@ impl Pool {
         let mut backoff = Backoff::default();
         for attempt in 1.. {
             let (index, member) = self.current();
-            let alone = self.members.len() == 1 || repeat == RetryPolicy::IfNotDone;
+            let alone = self.members.len() == 1 || retry == RetryPolicy::IfNotExecuted;
             let until = if alone { deadline } else { deadline.min(Instant::now() + ATTEMPT_TIMEOUT) };
-            let failure = match timeout_at(until, ask(member.channel.clone())).await {
+            let failure = match timeout_at(until, send(member.channel.clone())).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => failure::classify(&status),
                 Err(_) => Failure::Unknown(Error::Timeout),
             };
             let error = match failure {
-                Failure::Refused(error) => return Err(error),
-                Failure::Unknown(error) if repeat == RetryPolicy::IfNotDone => {
-                    self.leave(index);
+                Failure::Rejected(error) => return Err(error),
+                Failure::Unknown(error) if retry == RetryPolicy::IfNotExecuted => {
+                    self.fail_over(index);
                     return Err(error);
                 }
-                Failure::Unknown(error) | Failure::NotDone(error) => error,
+                Failure::Unknown(error) | Failure::NotExecuted(error) => error,
             };
-            self.leave(index);
-            if attempt % self.members.len() == 0 && !backoff.pause_before(deadline).await
+            self.fail_over(index);
+            if attempt % self.members.len() == 0 && !backoff.sleep_before(deadline).await
                 || Instant::now() >= deadline
             {
                 return Err(error);
@@ -127,28 +127,28 @@ pub(super) struct Backoff(Duration);
 
 impl Default for Backoff {
     fn default() -> Self {
-        Self(PAUSE_MIN)
+        Self(BACKOFF_MIN)
     }
 }
 
 impl Backoff {
     /// Length of the next pause.
-    pub(super) fn next(&self) -> Duration {
+    pub(super) fn next_delay(&self) -> Duration {
         self.0
     }
 
     /// Pauses.
-    pub(super) async fn pause(&mut self) {
-        let pause = self.0;
-        self.0 = (pause * 2).min(PAUSE_MAX);
-        sleep(pause).await;
+    pub(super) async fn sleep(&mut self) {
+        let delay = self.0;
+        self.0 = (delay * 2).min(BACKOFF_MAX);
+        sleep(delay).await;
     }
 
     /// Pauses, unless it would be past `deadline` then.
-    async fn pause_before(&mut self, deadline: Instant) -> bool {
+    async fn sleep_before(&mut self, deadline: Instant) -> bool {
         let in_time = Instant::now() + self.0 < deadline;
         if in_time {
-            self.pause().await;
+            self.sleep().await;
         }
         in_time
     }
@@ -156,7 +156,7 @@ impl Backoff {
 
 /// A request that a member without a leader shall refuse at once, rather than keep waiting
 /// or, for a watch, silent.
-pub(super) fn with_leader<T>(message: T) -> Request<T> {
+pub(super) fn require_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     request
@@ -180,13 +180,13 @@ mod tests {
     /// outcome and which members were asked.
     async fn outcome(
         pool: &Pool,
-        repeat: RetryPolicy,
-        answers: &[Result<(), (Code, &str)>],
+        retry: RetryPolicy,
+        responses: &[Result<(), (Code, &str)>],
     ) -> (Result<(), Error>, Vec<usize>) {
         let asked = RefCell::new(Vec::new());
-        let result = pool.call(repeat, |_| {
+        let result = pool.call(retry, |_| {
             let mut asked = asked.borrow_mut();
-            let answer = answers[asked.len().min(answers.len() - 1)];
+            let answer = responses[asked.len().min(responses.len() - 1)];
             asked.push(pool.current().0);
             std::future::ready(answer.map(Response::new).map_err(|(code, text)| Status::new(code, text)))
         });
@@ -201,8 +201,8 @@ mod tests {
     async fn only_what_is_safe_is_repeated() {
         let cases = [
             (RetryPolicy::Always, vec![Err(LOST), Ok(())], Ok(()), vec![0, 1]),
-            (RetryPolicy::IfNotDone, vec![Err(LOST), Ok(())], Err(Error::LeaderChanged), vec![0]),
-            (RetryPolicy::IfNotDone, vec![Err(NO_LEADER), Err(NO_LEADER), Ok(())], Ok(()), vec![0, 1, 2]),
+            (RetryPolicy::IfNotExecuted, vec![Err(LOST), Ok(())], Err(Error::LeaderChanged), vec![0]),
+            (RetryPolicy::IfNotExecuted, vec![Err(NO_LEADER), Err(NO_LEADER), Ok(())], Ok(()), vec![0, 1, 2]),
             (
                 RetryPolicy::Always,
                 vec![Err((Code::NotFound, "etcdserver: requested lease not found"))],
@@ -210,15 +210,15 @@ mod tests {
                 vec![0],
             ),
         ];
-        for (repeat, answers, expected, members) in cases {
-            assert_eq!(outcome(&pool(3), repeat, &answers).await, (expected, members), "{answers:?}");
+        for (retry, responses, expected, members) in cases {
+            assert_eq!(outcome(&pool(3), retry, &responses).await, (expected, members), "{responses:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn patience_ends() {
         let began = Instant::now();
-        let (result, asked) = outcome(&pool(2), RetryPolicy::IfNotDone, &[Err(NO_LEADER)]).await;
+        let (result, asked) = outcome(&pool(2), RetryPolicy::IfNotExecuted, &[Err(NO_LEADER)]).await;
         assert_eq!(result, Err(Error::NoLeader));
         assert!(began.elapsed() <= Duration::from_secs(10) && asked.len() > 10, "{asked:?}");
         assert_eq!((asked[0], asked[1], asked[2]), (0, 1, 0), "in turn");
@@ -237,9 +237,9 @@ mod tests {
             }
         });
         assert_eq!(read.await, Ok(()));
-        pool.choose(0);
+        pool.set_current(0);
         let write =
-            pool.call(RetryPolicy::IfNotDone, |_| std::future::pending::<Result<Response<()>, Status>>());
+            pool.call(RetryPolicy::IfNotExecuted, |_| std::future::pending::<Result<Response<()>, Status>>());
         assert_eq!(write.await, Err(Error::Timeout));
         assert_eq!(pool.current().0, 1, "the next request asks another");
     }

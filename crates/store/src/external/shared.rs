@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status, transport::Channel};
 use super::{
     ExternalError,
     failure::{self, Failure},
-    pool::{Pool, RetryPolicy, with_leader},
+    pool::{Pool, RetryPolicy, require_leader},
     version::Version,
     wire,
 };
@@ -33,10 +33,10 @@ use crate::{
 
 /// Largest answer that is accepted, in bytes, as by etcd's own clients; a larger one is an
 /// error.
-const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// A key that is never written, for questions about revisions. It lies below the prefix of
 /// the API server, so that a user who may read only that can ask.
-const NO_KEY: &[u8] = b"/coracle/none";
+const PROBE_KEY: &[u8] = b"/coracle/none";
 
 /// What requests and watches share.
 pub(super) struct Shared {
@@ -46,7 +46,7 @@ pub(super) struct Shared {
     /// Revision of the newest compaction known of.
     pub(super) compacted: AtomicI64,
     /// Whether a member was met whose progress cannot be relied on.
-    pub(super) old: AtomicBool,
+    pub(super) unreliable_progress: AtomicBool,
     /// Who to ask for progress, by group.
     pub(super) groups: Mutex<Vec<(u64, Weak<Notify>)>>,
     pub(super) stop: CancellationToken,
@@ -59,14 +59,14 @@ impl Shared {
             pool,
             cluster_id: AtomicU64::new(0),
             compacted: AtomicI64::new(0),
-            old: AtomicBool::new(false),
+            unreliable_progress: AtomicBool::new(false),
             groups: Mutex::default(),
             stop: CancellationToken::new(),
         }
     }
 
     /// Records what a member says of itself.
-    pub(super) fn admit(
+    pub(super) fn check_status(
         &self,
         url: &str,
         status: &pb::StatusResponse,
@@ -76,8 +76,8 @@ impl Shared {
         if version.is_none_or(|version| !version.is_supported()) {
             return Err(ExternalError::TooOld { endpoint: url.to_owned(), version: status.version.clone() });
         }
-        if !version.is_some_and(Version::has_sound_progress) {
-            self.old.store(true, Ordering::Relaxed);
+        if !version.is_some_and(Version::has_reliable_progress) {
+            self.unreliable_progress.store(true, Ordering::Relaxed);
         }
         let id = status.header.as_ref().map_or(0, |header| header.cluster_id);
         let known = self.cluster_id.compare_exchange(0, id, Ordering::Relaxed, Ordering::Relaxed);
@@ -94,12 +94,12 @@ impl Shared {
         let member = &self.pool.members()[member];
         match member_status(member.channel.clone()).await {
             Ok(status) => self
-                .admit(&member.url, &status, None)
-                .map_err(|error| Failure::NotDone(Error::Unavailable(error.to_string()))),
+                .check_status(&member.url, &status, None)
+                .map_err(|error| Failure::NotExecuted(Error::Unavailable(error.to_string()))),
             Err(status) => match failure::classify(&status) {
-                Failure::Refused(_) => {
+                Failure::Rejected(_) => {
                     // Its version is not ours to know.
-                    self.old.store(true, Ordering::Relaxed);
+                    self.unreliable_progress.store(true, Ordering::Relaxed);
                     Ok(())
                 }
                 other => Err(other),
@@ -107,39 +107,39 @@ impl Shared {
         }
     }
 
-    pub(super) fn join_group(&self, group: u64, asked: &Arc<Notify>) {
+    pub(super) fn join_group(&self, group: u64, progress_requested: &Arc<Notify>) {
         let mut groups = self.groups.lock();
         groups.retain(|(_, member)| member.strong_count() > 0);
-        groups.push((group, Arc::downgrade(asked)));
+        groups.push((group, Arc::downgrade(progress_requested)));
     }
 
     /// Remembers a compaction.
-    pub(super) fn compacted(&self, revision: i64) {
+    pub(super) fn record_compaction(&self, revision: i64) {
         self.compacted.fetch_max(revision, Ordering::Relaxed);
     }
 
     pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let wire = convert::range_to_pb(request);
         let serializable = request.serializable;
-        let answer = self.pool.call(RetryPolicy::Always, |channel| {
+        let response = self.pool.call(RetryPolicy::Always, |channel| {
             let wire = wire.clone();
-            let request = if serializable { Request::new(wire) } else { with_leader(wire) };
+            let request = if serializable { Request::new(wire) } else { require_leader(wire) };
             async move { kv_client(channel).range(request).await }
         });
-        Ok(convert::range_response_from_pb(answer.await?))
+        Ok(convert::range_response_from_pb(response.await?))
     }
 
     /// The revision of the newest compaction, which etcd tells nobody who does not run
     /// into it.
     pub(super) async fn compact_revision(&self) -> Result<i64, Error> {
         let known = self.compacted.load(Ordering::Relaxed);
-        let mut read = RangeRequest::new(KeyRange::Key(Bytes::from_static(NO_KEY)));
+        let mut read = RangeRequest::new(KeyRange::Key(Bytes::from_static(PROBE_KEY)));
         (read.revision, read.count_only, read.serializable) = (known.max(1), true, true);
         match self.range(&read).await {
             Ok(_) | Err(Error::FutureRevision) => Ok(known),
             Err(Error::Compacted { .. }) => {
                 let found = self.pool.call(RetryPolicy::Always, find_compaction).await?;
-                self.compacted(found);
+                self.record_compaction(found);
                 Ok(found)
             }
             Err(other) => Err(other),
@@ -147,7 +147,7 @@ impl Shared {
     }
 
     /// Completes an error about compacted history with the revision.
-    pub(super) async fn explain(&self, error: Error) -> Error {
+    pub(super) async fn fill_compact_revision(&self, error: Error) -> Error {
         match error {
             Error::Compacted { compact_revision: 0 } => match self.compact_revision().await {
                 Ok(compact_revision) => Error::Compacted { compact_revision },
@@ -161,12 +161,12 @@ impl Shared {
 /// Watches from the first revision on, which etcd cancels with the revision of the
 /// compaction.
 async fn find_compaction(channel: Channel) -> Result<Response<i64>, Status> {
-    let range = KeyRange::Key(Bytes::from_static(NO_KEY));
+    let range = KeyRange::Key(Bytes::from_static(PROBE_KEY));
     let (requests, queue) = mpsc::channel(1);
     let lost = |_| Status::unavailable("the stream ended");
     requests.try_send(wire::watch(&WatchRequest::new(range), 1)).map_err(lost)?;
     let stream = ReceiverStream::new(queue);
-    let mut responses = watch_client(channel).watch(with_leader(stream)).await?.into_inner();
+    let mut responses = watch_client(channel).watch(require_leader(stream)).await?.into_inner();
     while let Some(response) = responses.message().await? {
         if response.compact_revision > 0 {
             return Ok(Response::new(response.compact_revision));
@@ -180,15 +180,15 @@ pub(super) async fn member_status(channel: Channel) -> Result<pb::StatusResponse
 }
 
 pub(super) fn kv_client(channel: Channel) -> KvClient<Channel> {
-    KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 pub(super) fn watch_client(channel: Channel) -> WatchClient<Channel> {
-    WatchClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    WatchClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 pub(super) fn lease_client(channel: Channel) -> LeaseClient<Channel> {
-    LeaseClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+    LeaseClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 pub(super) fn maintenance_client(channel: Channel) -> MaintenanceClient<Channel> {

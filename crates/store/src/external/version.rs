@@ -10,8 +10,8 @@ impl Version {
     /// From these patch releases on, an answer to a question for progress on a watch comes
     /// after everything that it speaks of. kube-apiserver asks for the same ones before it
     /// serves consistent reads from its cache.
-    const SOUND_3_4: Self = Self(3, 4, 31);
-    const SOUND_3_5: Self = Self(3, 5, 13);
+    const PROGRESS_FIX_3_4: Self = Self(3, 4, 31);
+    const PROGRESS_FIX_3_5: Self = Self(3, 5, 13);
 
     /// Reads `major.minor.patch`; what follows, such as `-rc.1`, is left out.
     pub(super) fn parse(text: &str) -> Option<Self> {
@@ -24,8 +24,8 @@ impl Version {
     }
 
     /// Whether [`Kv::watch_progress`](crate::Kv::watch_progress) can be relied on.
-    pub(super) fn has_sound_progress(self) -> bool {
-        self >= Self::SOUND_3_5 || (self >= Self::SOUND_3_4 && self < Self(3, 5, 0))
+    pub(super) fn has_reliable_progress(self) -> bool {
+        self >= Self::PROGRESS_FIX_3_5 || (self >= Self::PROGRESS_FIX_3_4 && self < Self(3, 5, 0))
     }
 }
 
@@ -48,7 +48,11 @@ mod tests {
         ];
         for (text, supported, sound) in cases {
             let version = Version::parse(text).unwrap();
-            assert_eq!((version.is_supported(), version.has_sound_progress()), (supported, sound), "{text}");
+            assert_eq!(
+                (version.is_supported(), version.has_reliable_progress()),
+                (supported, sound),
+                "{text}"
+            );
         }
         for text in ["", "3", "3.5", "a.b.c"] {
             assert_eq!(Version::parse(text), None, "{text}");

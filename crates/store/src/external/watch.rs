@@ -18,7 +18,7 @@ use super::{
     assemble::{Assembler, TooLarge},
     failure::{self, Failure},
     outbox::Outbox,
-    pool::{Backoff, with_leader},
+    pool::{Backoff, require_leader},
     shared::{Shared, kv_client, watch_client},
     wire,
 };
@@ -34,19 +34,24 @@ const REQUESTS_MAX: usize = 4;
 /// Opens a watch and answers when etcd has created it.
 pub(super) async fn open(shared: Arc<Shared>, request: WatchRequest) -> Result<WatchStream, Error> {
     let (outbox, stream) = Outbox::new();
-    let asked = Arc::new(Notify::new());
+    let progress_requested = Arc::new(Notify::new());
     if request.group != 0 {
-        shared.join_group(request.group, &asked);
+        shared.join_group(request.group, &progress_requested);
     }
-    let mut watch =
-        Watch { assembler: Assembler::new(request.start_revision), request, outbox, asked, shared };
+    let mut watch = Watch {
+        assembler: Assembler::new(request.start_revision),
+        request,
+        outbox,
+        progress_requested,
+        shared,
+    };
     if wire::is_empty(&watch.request.range) {
         // etcd refuses to watch nothing; here it is a watch that has nothing to tell.
         tokio::spawn(async move { watch.idle().await });
         return Ok(stream);
     }
-    let link = watch.first_link().await?;
-    tokio::spawn(watch.run(link));
+    let connection = watch.connect_first().await?;
+    tokio::spawn(watch.run(connection));
     Ok(stream)
 }
 
@@ -56,11 +61,11 @@ struct Watch {
     assembler: Assembler,
     outbox: Outbox,
     /// Somebody wants to know how far the watch is.
-    asked: Arc<Notify>,
+    progress_requested: Arc<Notify>,
 }
 
 /// A created watch on one connection.
-struct Link {
+struct Connection {
     member: usize,
     /// Dropping it would end the stream.
     requests: mpsc::Sender<pb::WatchRequest>,
@@ -69,27 +74,27 @@ struct Link {
 
 /// What a response means for the watch.
 enum Step {
-    GoOn,
+    Continue,
     /// It is over, for a reason unless nobody listens.
     End(Option<Error>),
     /// This connection is over.
-    Relink(Error),
+    Reconnect(Error),
 }
 
 impl Watch {
     /// Connects for the first time.
-    async fn first_link(&mut self) -> Result<Link, Error> {
+    async fn connect_first(&mut self) -> Result<Connection, Error> {
         let deadline = Instant::now() + self.shared.pool.request_timeout();
         let mut backoff = Backoff::default();
         loop {
-            match timeout_at(deadline, self.link()).await {
-                Ok(Ok(link)) => return Ok(link),
-                Ok(Err(Failure::Refused(error))) => return Err(error),
-                Ok(Err(Failure::NotDone(error) | Failure::Unknown(error))) => {
-                    if Instant::now() + backoff.next() >= deadline {
+            match timeout_at(deadline, self.connect()).await {
+                Ok(Ok(connection)) => return Ok(connection),
+                Ok(Err(Failure::Rejected(error))) => return Err(error),
+                Ok(Err(Failure::NotExecuted(error) | Failure::Unknown(error))) => {
+                    if Instant::now() + backoff.next_delay() >= deadline {
                         return Err(error);
                     }
-                    backoff.pause().await;
+                    backoff.sleep().await;
                 }
                 Err(_) => return Err(Error::Timeout),
             }
@@ -97,38 +102,38 @@ impl Watch {
     }
 
     /// Opens a stream at the member in use, after what was told already.
-    async fn link(&mut self) -> Result<Link, Failure> {
+    async fn connect(&mut self) -> Result<Connection, Failure> {
         let (member, target) = self.shared.pool.current();
-        let linked = self.link_to(member, target.channel.clone()).await;
-        if linked.is_err() {
-            self.shared.pool.leave(member);
+        let connected = self.connect_to(member, target.channel.clone()).await;
+        if connected.is_err() {
+            self.shared.pool.fail_over(member);
         }
-        linked
+        connected
     }
 
-    async fn link_to(&mut self, member: usize, channel: Channel) -> Result<Link, Failure> {
+    async fn connect_to(&mut self, member: usize, channel: Channel) -> Result<Connection, Failure> {
         self.shared.verify_member(member).await?;
         let from = self.assembler.resume();
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let lost = |_| Failure::Unknown(Error::LeaderChanged);
         requests.try_send(wire::watch(&self.request, from)).map_err(lost)?;
-        let stream = with_leader(ReceiverStream::new(queue));
-        let answer = watch_client(channel.clone()).watch(stream).await;
-        let mut responses = answer.map_err(|status| failure::classify(&status))?.into_inner();
+        let stream = require_leader(ReceiverStream::new(queue));
+        let response = watch_client(channel.clone()).watch(stream).await;
+        let mut responses = response.map_err(|status| failure::classify(&status))?.into_inner();
         let first = match responses.next().await {
             Some(Ok(first)) => first,
             Some(Err(status)) => return Err(failure::classify(&status)),
             None => return Err(Failure::Unknown(Error::LeaderChanged)),
         };
         if first.canceled || !first.created {
-            return Err(failure::of_cancellation(&first.cancel_reason));
+            return Err(failure::classify_cancellation(&first.cancel_reason));
         }
         let created = wire::revision(first.header.as_ref());
         self.assembler.created(created);
         if from <= created {
             self.check_start(from, channel).await?;
         }
-        Ok(Link { member, requests, responses })
+        Ok(Connection { member, requests, responses })
     }
 
     /// Finds out whether changes from `from` on may be compacted away. etcd creates such a
@@ -142,44 +147,44 @@ impl Watch {
         let (KeyRange::Key(key) | KeyRange::Range(key, _) | KeyRange::From(key)) = &self.request.range;
         let mut read = RangeRequest::new(KeyRange::Range(key.clone(), [key, &b"\0"[..]].concat().into()));
         (read.revision, read.count_only, read.serializable) = (from - 1, true, true);
-        let answer = kv_client(channel).range(convert::range_to_pb(&read)).await;
-        match answer.map_err(|status| failure::classify(&status)) {
-            Err(Failure::Refused(Error::Compacted { .. })) => {
+        let response = kv_client(channel).range(convert::range_to_pb(&read)).await;
+        match response.map_err(|status| failure::classify(&status)) {
+            Err(Failure::Rejected(Error::Compacted { .. })) => {
                 let compact_revision = self.shared.compact_revision().await.map_err(Failure::Unknown)?;
-                Err(Failure::Refused(Error::Compacted { compact_revision }))
+                Err(Failure::Rejected(Error::Compacted { compact_revision }))
             }
-            Err(failure @ (Failure::NotDone(_) | Failure::Unknown(_))) => Err(failure),
+            Err(failure @ (Failure::NotExecuted(_) | Failure::Unknown(_))) => Err(failure),
             // A refusal for another reason is the watch's to tell.
-            Ok(_) | Err(Failure::Refused(_)) => Ok(()),
+            Ok(_) | Err(Failure::Rejected(_)) => Ok(()),
         }
     }
 
-    async fn run(mut self, mut link: Link) {
+    async fn run(mut self, mut connection: Connection) {
         let stop = self.shared.stop.clone();
         loop {
             let step = tokio::select! {
                 () = self.outbox.closed() => return,
                 () = stop.cancelled() => Step::End(Some(Error::Closed)),
-                () = self.asked.notified() => {
+                () = self.progress_requested.notified() => {
                     // A full queue holds the same question.
-                    let _ = link.requests.try_send(wire::progress_request());
-                    Step::GoOn
+                    let _ = connection.requests.try_send(wire::progress_request());
+                    Step::Continue
                 }
-                response = link.responses.next() => self.take(response),
+                response = connection.responses.next() => self.handle_response(response),
             };
             match step {
-                Step::GoOn => {}
+                Step::Continue => {}
                 Step::End(why) => {
                     if let Some(why) = why {
                         self.outbox.end(why);
                     }
                     return;
                 }
-                Step::Relink(why) => {
+                Step::Reconnect(why) => {
                     tracing::debug!(range = ?self.request.range, %why, "a watch of etcd broke off");
-                    self.shared.pool.leave(link.member);
-                    match self.relink().await {
-                        Some(new) => link = new,
+                    self.shared.pool.fail_over(connection.member);
+                    match self.reconnect().await {
+                        Some(new) => connection = new,
                         None => return,
                     }
                 }
@@ -188,26 +193,26 @@ impl Watch {
     }
 
     /// Connects again, for as long as it takes.
-    async fn relink(&mut self) -> Option<Link> {
+    async fn reconnect(&mut self) -> Option<Connection> {
         let shared = self.shared.clone();
         let mut backoff = Backoff::default();
         loop {
-            let listening = async {
-                backoff.pause().await;
+            let attempt = async {
+                backoff.sleep().await;
                 let limit = Instant::now() + shared.pool.request_timeout();
-                timeout_at(limit, self.link()).await.unwrap_or(Err(Failure::Unknown(Error::Timeout)))
+                timeout_at(limit, self.connect()).await.unwrap_or(Err(Failure::Unknown(Error::Timeout)))
             };
-            let linked = tokio::select! {
-                linked = listening => linked,
-                () = shared.stop.cancelled() => Err(Failure::Refused(Error::Closed)),
+            let connected = tokio::select! {
+                connected = attempt => connected,
+                () = shared.stop.cancelled() => Err(Failure::Rejected(Error::Closed)),
             };
-            match linked {
-                Ok(link) => return Some(link),
-                Err(Failure::Refused(error)) => {
+            match connected {
+                Ok(connection) => return Some(connection),
+                Err(Failure::Rejected(error)) => {
                     self.outbox.end(error);
                     return None;
                 }
-                Err(Failure::NotDone(error) | Failure::Unknown(error)) => {
+                Err(Failure::NotExecuted(error) | Failure::Unknown(error)) => {
                     tracing::debug!(range = ?self.request.range, %error, "a watch of etcd cannot go on yet");
                 }
             }
@@ -225,29 +230,29 @@ impl Watch {
         }
     }
 
-    fn take(&mut self, response: Option<Result<pb::WatchResponse, Status>>) -> Step {
+    fn handle_response(&mut self, response: Option<Result<pb::WatchResponse, Status>>) -> Step {
         let response = match response.unwrap_or_else(|| Err(Status::unavailable("the stream ended"))) {
             Ok(response) => response,
-            Err(status) => return broken(failure::classify(&status)),
+            Err(status) => return on_failure(failure::classify(&status)),
         };
         if response.compact_revision > 0 {
-            self.shared.compacted(response.compact_revision);
+            self.shared.record_compaction(response.compact_revision);
             return Step::End(Some(Error::Compacted { compact_revision: response.compact_revision }));
         }
         if response.canceled {
-            return broken(failure::of_cancellation(&response.cancel_reason));
+            return on_failure(failure::classify_cancellation(&response.cancel_reason));
         }
         if response.events.is_empty() && !response.fragment {
             return self.progress(wire::revision(response.header.as_ref()));
         }
         let mut messages = Vec::new();
         let events = response.events.into_iter().map(convert::event_from_pb).collect();
-        let taken = self.assembler.events(events, !response.fragment, &mut messages);
+        let pushed = self.assembler.push_events(events, !response.fragment, &mut messages);
         if !messages.into_iter().all(|message| self.outbox.send(message)) {
             return Step::End(None);
         }
-        match taken {
-            Ok(()) => Step::GoOn,
+        match pushed {
+            Ok(()) => Step::Continue,
             Err(TooLarge) => Step::End(Some(Error::WatchLagging)),
         }
     }
@@ -260,14 +265,14 @@ impl Watch {
         {
             return Step::End(None);
         }
-        Step::GoOn
+        Step::Continue
     }
 }
 
 /// What a failed stream means: a refusal is final, all else is tried again.
-fn broken(failure: Failure) -> Step {
+fn on_failure(failure: Failure) -> Step {
     match failure {
-        Failure::Refused(error) => Step::End(Some(error)),
-        Failure::NotDone(error) | Failure::Unknown(error) => Step::Relink(error),
+        Failure::Rejected(error) => Step::End(Some(error)),
+        Failure::NotExecuted(error) | Failure::Unknown(error) => Step::Reconnect(error),
     }
 }

@@ -26,7 +26,7 @@ use crate::{
         disk::{Disk, Meta},
         record::{Head, Record},
         snapshot,
-        store::{Flushing, Store},
+        store::{FlushMode, Store},
     },
     raft::{self, Entry, LogId, Payload, codec},
 };
@@ -78,7 +78,7 @@ pub fn request(data: &[u8]) {
 fn run(commands: Vec<Command>) {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
     let disk = Disk::open(Source::memory(), 1 << 20);
-    let flushing = Flushing { inline: true, ephemeral: true };
+    let flushing = FlushMode { inline: true, ephemeral: true };
     let Ok(store) = disk.and_then(|disk| Store::new(disk, lessor, flushing, DiskHealth::default())) else {
         return;
     };
@@ -87,7 +87,7 @@ fn run(commands: Vec<Command>) {
         Command::Txn(TxnRequest { success: vec![put], ..TxnRequest::default() })
     };
     let before = vec![put("a"), put("b"), put("a"), Command::LeaseGrant { id: 7, ttl_s: 60 }];
-    let all = before.into_iter().chain(commands).map(through_the_log);
+    let all = before.into_iter().chain(commands).map(round_trip);
     for (index, command) in all.enumerate() {
         let log_id = LogId::new_term_index(1, index as u64 + 1);
         let entry = Entry { log_id, payload: Payload::Normal(Proposal::new(command)) };
@@ -97,13 +97,13 @@ fn run(commands: Vec<Command>) {
     assert!(store.hash_kv(0).is_ok());
 }
 
-fn through_the_log(command: Command) -> Command {
+fn round_trip(command: Command) -> Command {
     let mut out = Vec::new();
     command.encode(&mut out);
     let mut reader = Reader::new("command", out.into());
     match Command::decode(&mut reader) {
         Ok(again) => {
-            assert!(reader.end().is_ok());
+            assert!(reader.expect_end().is_ok());
             assert_eq!(format!("{again:?}"), format!("{command:?}"));
             again
         }

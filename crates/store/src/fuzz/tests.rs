@@ -3,7 +3,7 @@
 
 use coracle_corpus::Random;
 
-fn damage(data: &mut Vec<u8>, random: &mut Random) {
+fn mutate(data: &mut Vec<u8>, random: &mut Random) {
     for _ in 0..=random.next(3) {
         let at = random.next(data.len());
         match random.next(5) {
@@ -21,7 +21,7 @@ fn damage(data: &mut Vec<u8>, random: &mut Random) {
 
 fn run(corpus: &str, fuzz: fn(&[u8])) {
     let directory = format!("crates/store/fuzz/corpus/{corpus}");
-    coracle_corpus::run(&directory, 10, |data, _, random| damage(data, random), fuzz);
+    coracle_corpus::run(&directory, 10, |data, _, random| mutate(data, random), fuzz);
 }
 
 #[test]

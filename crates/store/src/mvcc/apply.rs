@@ -42,8 +42,8 @@ pub(crate) fn apply(state: &mut State, index: u64, command: &Command) -> Result<
         Command::LeaseCheckpoint { remaining } => {
             for (id, remaining_s) in remaining {
                 if let Some(lease) = state.leases.get_mut(id) {
-                    lease.terms.remaining_s = *remaining_s;
-                    state.active.set_lease(*id, Some(lease.terms));
+                    lease.ttl.remaining_s = *remaining_s;
+                    state.active.set_lease(*id, Some(lease.ttl));
                 }
             }
             Reply::Done(Ok(()))
@@ -61,7 +61,7 @@ pub(crate) fn apply(state: &mut State, index: u64, command: &Command) -> Result<
 }
 
 /// What no alarm allows: writing more. Deleting and compacting make room, so they go on.
-fn alarmed(state: &State) -> Result<(), Error> {
+fn check_alarms(state: &State) -> Result<(), Error> {
     match state.meta.alarms.iter().map(|(_, kind)| kind).max() {
         None => Ok(()),
         Some(AlarmKind::NoSpace) => Err(Error::NoSpace),
@@ -82,14 +82,14 @@ fn compact(state: &mut State, revision: i64) -> Result<(), Error> {
 }
 
 fn grant(state: &mut State, index: u64, id: i64, ttl_s: i64, effects: &mut Effects) -> Result<Lease, Error> {
-    alarmed(state)?;
+    check_alarms(state)?;
     if id != 0 && state.leases.contains_key(&id) {
         return Err(Error::LeaseExists);
     }
     let id = if id == 0 { choose_lease_id(state, index) } else { id };
-    let terms = LeaseTtl { ttl_s, remaining_s: 0 };
-    state.leases.insert(id, GrantedLease { terms, keys: Default::default() });
-    state.active.set_lease(id, Some(terms));
+    let ttl = LeaseTtl { ttl_s, remaining_s: 0 };
+    state.leases.insert(id, GrantedLease { ttl, keys: Default::default() });
+    state.active.set_lease(id, Some(ttl));
     effects.leases.push(LeaseEffect::Granted { id, ttl_s });
     Ok(Lease { id, ttl_s })
 }
@@ -114,7 +114,7 @@ fn choose_lease_id(state: &State, index: u64) -> i64 {
 fn revoke(state: &mut State, id: i64, effects: &mut Effects) -> Result<Result<(), Error>, Fault> {
     let Some(lease) = state.leases.remove(&id) else { return Ok(Err(Error::LeaseNotFound)) };
     state.active.set_lease(id, None);
-    effects.leases.push(LeaseEffect::Ended { id });
+    effects.leases.push(LeaseEffect::Revoked { id });
     let mut writer = Writer::new(state);
     for key in lease.keys {
         writer.state.active.set_lease_key(id, key.clone(), false);
@@ -131,15 +131,15 @@ fn apply_txn(
     txn: &TxnRequest,
     effects: &mut Effects,
 ) -> Result<Result<TxnResponse, Error>, Fault> {
-    if let Err(refused) = alarmed(state)
+    if let Err(error) = check_alarms(state)
         && check::has_puts(txn)
     {
-        return Ok(Err(refused));
+        return Ok(Err(error));
     }
     let mut branches = Vec::new();
-    choose(state, txn, &mut branches)?;
-    if let Err(refused) = refused(state, txn, &mut branches.iter())? {
-        return Ok(Err(refused));
+    choose_branches(state, txn, &mut branches)?;
+    if let Err(error) = check_txn(state, txn, &mut branches.iter())? {
+        return Ok(Err(error));
     }
     let mut writer = Writer::new(state);
     let mut response = writer.txn(txn, &mut branches.iter())?;
@@ -164,7 +164,7 @@ enum Read<'t> {
 /// Begins a transaction that changes nothing.
 pub(crate) fn read_txn<'t>(state: &State, txn: &'t TxnRequest) -> Result<Result<ReadTxn<'t>, Error>, Fault> {
     let mut branches = Vec::new();
-    choose(state, txn, &mut branches)?;
+    choose_branches(state, txn, &mut branches)?;
     read_branch(state, txn, &mut branches.iter())
 }
 
@@ -177,15 +177,15 @@ fn read_branch<'t, 'a>(
     let mut reads = Vec::with_capacity(ops.len());
     for op in ops {
         let read = match op {
-            Op::Range(request) => {
-                state.read_at(request.revision).map(|at| Read::Range(state.scan(&request.range, at), request))
-            }
+            Op::Range(request) => state
+                .resolve_revision(request.revision)
+                .map(|at| Read::Range(state.scan(&request.range, at), request)),
             Op::Txn(nested) => read_branch(state, nested, branches)?.map(Read::Txn),
             Op::Put(_) | Op::Delete(_) => return Err(Fault::corrupted("a write in a read-only transaction")),
         };
         match read {
             Ok(read) => reads.push(read),
-            Err(refused) => return Ok(Err(refused)),
+            Err(error) => return Ok(Err(error)),
         }
     }
     Ok(Ok(ReadTxn { revision: state.meta.revision, succeeded, reads }))
@@ -193,11 +193,11 @@ fn read_branch<'t, 'a>(
 
 impl ReadTxn<'_> {
     /// Reads what it asks for.
-    pub(crate) fn answer(self) -> Result<TxnResponse, Fault> {
+    pub(crate) fn execute(self) -> Result<TxnResponse, Fault> {
         let Self { revision, succeeded, reads } = self;
         let responses = reads.into_iter().map(|read| match read {
-            Read::Range(scan, request) => scan.answer(request, revision).map(OpResponse::Range),
-            Read::Txn(nested) => nested.answer().map(OpResponse::Txn),
+            Read::Range(scan, request) => scan.into_response(request, revision).map(OpResponse::Range),
+            Read::Txn(nested) => nested.execute().map(OpResponse::Txn),
         });
         Ok(TxnResponse { revision, succeeded, responses: responses.collect::<Result<_, _>>()? })
     }
@@ -205,7 +205,7 @@ impl ReadTxn<'_> {
 
 /// Settles which branch of each transaction runs, outermost first, in the order in which
 /// they will be run. All comparisons see the state before the transaction, as etcd's do.
-fn choose(state: &State, txn: &TxnRequest, branches: &mut Vec<bool>) -> Result<(), Fault> {
+fn choose_branches(state: &State, txn: &TxnRequest, branches: &mut Vec<bool>) -> Result<(), Fault> {
     let mut holds = true;
     for compare in &txn.compare {
         if !compare_holds(state, compare)? {
@@ -216,7 +216,7 @@ fn choose(state: &State, txn: &TxnRequest, branches: &mut Vec<bool>) -> Result<(
     branches.push(holds);
     for op in if holds { &txn.success } else { &txn.failure } {
         if let Op::Txn(nested) = op {
-            choose(state, nested, branches)?;
+            choose_branches(state, nested, branches)?;
         }
     }
     Ok(())
@@ -255,7 +255,7 @@ fn head_holds(compare: &Compare, head: Option<&Head>) -> bool {
     let (stored, operand) = match &compare.target {
         CompareTarget::Version(n) => (of(|head| head.version), n),
         CompareTarget::CreateRevision(n) => (of(|head| head.create_revision), n),
-        CompareTarget::ModRevision(n) => (of(|head| head.place.revision), n),
+        CompareTarget::ModRevision(n) => (of(|head| head.change_id.revision), n),
         CompareTarget::Lease(n) => (of(|head| head.lease), n),
         CompareTarget::Value(_) => return false,
     };
@@ -272,20 +272,20 @@ fn holds(result: CompareResult, ordering: Ordering) -> bool {
 }
 
 /// What only the state can refuse.
-fn refused<'a>(
+fn check_txn<'a>(
     state: &State,
     txn: &TxnRequest,
     branches: &mut impl Iterator<Item = &'a bool>,
 ) -> Result<Result<(), Error>, Fault> {
     for op in branch(txn, branches).1 {
-        let why = match op {
+        let error = match op {
             Op::Put(put) => check_put(state, put)?,
-            Op::Range(read) => state.read_at(read.revision).err(),
-            Op::Txn(nested) => refused(state, nested, branches)?.err(),
+            Op::Range(read) => state.resolve_revision(read.revision).err(),
+            Op::Txn(nested) => check_txn(state, nested, branches)?.err(),
             Op::Delete(_) => None,
         };
-        if let Some(why) = why {
-            return Ok(Err(why));
+        if let Some(error) = error {
+            return Ok(Err(error));
         }
     }
     Ok(Ok(()))
@@ -322,7 +322,7 @@ impl<'s> Writer<'s> {
     }
 
     /// The newest revision as the transaction itself sees it.
-    fn now(&self) -> i64 {
+    fn current_revision(&self) -> i64 {
         if self.changes.is_empty() { self.state.meta.revision } else { self.revision }
     }
 
@@ -344,15 +344,15 @@ impl<'s> Writer<'s> {
                 Op::Txn(nested) => OpResponse::Txn(self.txn(nested, branches)?),
             });
         }
-        Ok(TxnResponse { revision: self.now(), succeeded, responses })
+        Ok(TxnResponse { revision: self.current_revision(), succeeded, responses })
     }
 
     fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Fault> {
-        let at = if request.revision > 0 { request.revision } else { self.now() };
-        self.state.scan(&request.range, at).answer(request, self.now())
+        let at = if request.revision > 0 { request.revision } else { self.current_revision() };
+        self.state.scan(&request.range, at).into_response(request, self.current_revision())
     }
 
-    fn place(&self) -> ChangeId {
+    fn next_change_id(&self) -> ChangeId {
         ChangeId { revision: self.revision, sub: self.changes.len() as u32 }
     }
 
@@ -366,7 +366,7 @@ impl<'s> Writer<'s> {
         let before = self.state.head(&put.key)?;
         let live = before.filter(Head::is_live);
         let old = match live {
-            Some(head) if put.prev_kv || put.ignore_value => self.state.record(head.place)?,
+            Some(head) if put.prev_kv || put.ignore_value => self.state.record(head.change_id)?,
             _ => None,
         };
         let value = match &old {
@@ -376,14 +376,14 @@ impl<'s> Writer<'s> {
         let old_lease = live.map_or(0, |head| head.lease);
         let lease = if put.ignore_lease { old_lease } else { put.lease };
         self.attach(&put.key, old_lease, lease);
-        let place = self.place();
+        let change_id = self.next_change_id();
         let head = Head {
-            place,
-            create_revision: live.map_or(place.revision, |head| head.create_revision),
+            change_id,
+            create_revision: live.map_or(change_id.revision, |head| head.create_revision),
             version: live.map_or(0, |head| head.version) + 1,
             lease,
         };
-        self.push(Record { head, key: put.key.clone(), value, prev: before.map(|head| head.place) });
+        self.push(Record { head, key: put.key.clone(), value, prev: before.map(|head| head.change_id) });
         Ok(old.filter(|_| put.prev_kv).map(|old| old.kv(false)))
     }
 
@@ -393,7 +393,7 @@ impl<'s> Writer<'s> {
             KeyRange::Key(key) => {
                 found.extend(self.state.head(key)?.filter(Head::is_live).map(|head| (key.clone(), head)));
             }
-            range => self.state.scan(range, self.now()).run(|key| {
+            range => self.state.scan(range, self.current_revision()).run(|key| {
                 found.push((key.key, key.head));
                 Ok(())
             })?,
@@ -402,7 +402,7 @@ impl<'s> Writer<'s> {
         let mut prev = Vec::new();
         for (key, head) in found {
             if delete.prev_kv
-                && let Some(old) = self.state.record(head.place)?
+                && let Some(old) = self.state.record(head.change_id)?
             {
                 prev.push(old.kv(false));
             }
@@ -413,8 +413,8 @@ impl<'s> Writer<'s> {
     }
 
     fn delete_key(&mut self, key: Bytes, before: Head) {
-        let head = Head { place: self.place(), create_revision: 0, version: 0, lease: 0 };
-        self.push(Record { head, key, value: Bytes::new(), prev: Some(before.place) });
+        let head = Head { change_id: self.next_change_id(), create_revision: 0, version: 0, lease: 0 };
+        self.push(Record { head, key, value: Bytes::new(), prev: Some(before.change_id) });
     }
 
     /// Moves a key from one lease to another; 0 is none.

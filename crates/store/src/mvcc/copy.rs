@@ -59,8 +59,8 @@ impl Disk {
         let new_path = directory.join(COPY_FILE);
         let io = |e: std::io::Error| Fault::from(redb::StorageError::Io(e));
         // Nothing may fail once the copy has the old file's name.
-        let names = File::open(directory).map_err(io)?;
-        remove_if_there(&new_path).map_err(io)?;
+        let dir_file = File::open(directory).map_err(io)?;
+        remove_if_exists(&new_path).map_err(io)?;
         let copied = self.copy_to(&new_path);
         if copied.is_err() {
             // The disk may be full; what was copied so far only makes that worse.
@@ -76,7 +76,7 @@ impl Disk {
         generation.reap();
         drop(generation);
         // Until this is done, a power loss brings the old file back: the log is not purged.
-        self.db.backend().persist(|| names.sync_all()).map_err(io)
+        self.db.backend().with_retries(|| dir_file.sync_all()).map_err(io)
     }
 
     fn copy_to(&self, path: &Path) -> Result<Db, Fault> {
@@ -93,7 +93,7 @@ impl Disk {
     }
 }
 
-fn remove_if_there(path: &Path) -> std::io::Result<()> {
+fn remove_if_exists(path: &Path) -> std::io::Result<()> {
     match fs::remove_file(path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),
@@ -139,13 +139,13 @@ impl View {
 }
 
 /// A state file that is being made of a snapshot's rows.
-pub(crate) struct Restoring {
+pub(crate) struct Restorer {
     db: Db,
     txn: redb::WriteTransaction,
     meta: Option<Meta>,
 }
 
-impl Restoring {
+impl Restorer {
     /// Begins the file in a directory that has none.
     pub(crate) fn new(directory: &Path, cache_bytes: usize) -> Result<Self, Fault> {
         let db = Db::open(Source::File(directory.join(STATE_FILE)), cache_bytes, u64::MAX)?;

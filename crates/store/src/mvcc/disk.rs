@@ -88,11 +88,11 @@ impl Meta {
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("state record", Bytes::copy_from_slice(row));
-        reader.format(META_FORMAT)?;
+        reader.expect_format(META_FORMAT)?;
         let (revision, compact_revision, compacted) = (reader.i64()?, reader.i64()?, reader.i64()?);
         let applied = raft_codec::decode_log_id(&reader.bytes()?)?;
         let membership = raft_codec::decode_stored_membership(&reader.bytes()?)?;
-        reader.end()?;
+        reader.expect_end()?;
         Ok(Self { revision, compact_revision, compacted, applied, membership, alarms: BTreeSet::new() })
     }
 
@@ -108,14 +108,14 @@ impl Meta {
 
     pub(crate) fn decode_alarms(row: &[u8]) -> Result<BTreeSet<(u64, AlarmKind)>, DecodeError> {
         let mut reader = Reader::new("alarms", Bytes::copy_from_slice(row));
-        reader.format(ALARMS_FORMAT)?;
+        reader.expect_format(ALARMS_FORMAT)?;
         let mut alarms = BTreeSet::new();
         for _ in 0..reader.count()? {
             let member = reader.varint()?;
             let kind = AlarmKind::from_byte(reader.u8()?).ok_or_else(|| reader.error("unknown alarm"))?;
             alarms.insert((member, kind));
         }
-        reader.end()?;
+        reader.expect_end()?;
         Ok(alarms)
     }
 
@@ -151,7 +151,7 @@ impl LeaseTtl {
 
     fn decode(row: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("lease", Bytes::copy_from_slice(row));
-        reader.format(LEASE_FORMAT)?;
+        reader.expect_format(LEASE_FORMAT)?;
         Ok(Self { ttl_s: reader.i64()?, remaining_s: reader.i64()? })
     }
 }
@@ -185,24 +185,24 @@ impl Disk {
             meta.write(&mut txn.open_table(META)?)?;
             txn.commit()?;
         }
-        image::forget_incoming(&disk)?;
+        image::discard_incomplete(&disk)?;
         Ok(disk)
     }
 
     /// Lets writes wait for the disk from now on, instead of failing.
-    pub(crate) fn be_patient(&self, disk_health: &DiskHealth) {
-        self.db.backend().be_patient(disk_health.clone(), DiskFile::State);
+    pub(crate) fn enable_retries(&self, disk_health: &DiskHealth) {
+        self.db.backend().enable_retries(disk_health.clone(), DiskFile::State);
     }
 
     /// A durable write. Quick repair makes the commit a little more expensive and opening after a
     /// crash independent of the file's size.
-    pub(super) fn begin(&self) -> Result<WriteTransaction, Fault> {
+    pub(super) fn begin_write(&self) -> Result<WriteTransaction, Fault> {
         let mut txn = self.db.write()?;
         txn.set_quick_repair(true);
         Ok(txn)
     }
 
-    pub(super) fn read(&self) -> Result<ReadTransaction, Fault> {
+    pub(super) fn begin_read(&self) -> Result<ReadTransaction, Fault> {
         self.db.read()
     }
 
@@ -230,7 +230,7 @@ impl Disk {
     /// Writes a memtable, then compacts up to [`COMPACT_RECORDS_MAX`] records; all in one
     /// durable commit. Returns the meta record written.
     pub(crate) fn write(&self, memtable: &Memtable, mut meta: Meta) -> Result<Meta, Fault> {
-        let txn = self.begin()?;
+        let txn = self.begin_write()?;
         {
             let mut table = txn.open_table(META)?;
             let mut revs = txn.open_table(REVS)?;
@@ -259,9 +259,9 @@ impl Disk {
             put_varint(&mut row, bytes);
             table.insert(BYTES_ROW, row.as_slice())?;
             let mut leases = txn.open_table(LEASES)?;
-            for (id, terms) in memtable.leases() {
-                match terms {
-                    Some(terms) => leases.insert(id, terms.encode().as_slice())?,
+            for (id, ttl) in memtable.leases() {
+                match ttl {
+                    Some(ttl) => leases.insert(id, ttl.encode().as_slice())?,
                     None => leases.remove(id)?,
                 };
             }
@@ -302,7 +302,7 @@ fn append(
     mut bytes: u64,
 ) -> Result<u64, Fault> {
     let Some(first) = log.first() else { return Ok(bytes) };
-    let mut end = revs.lower_bound_mut(Bound::Included(first.head.place.row()))?;
+    let mut end = revs.lower_bound_mut(Bound::Included(first.head.change_id.row()))?;
     // An attempt that failed may have come to the file all the same.
     while let Some((_, old)) = end.remove_next()? {
         bytes = bytes.saturating_sub(REV_BYTES + old.value().len() as u64);
@@ -312,7 +312,7 @@ fn append(
         row.clear();
         record.encode(&mut row);
         bytes += REV_BYTES + row.len() as u64;
-        end.insert_before(record.head.place.row(), row.as_slice())?;
+        end.insert_before(record.head.change_id.row(), row.as_slice())?;
     }
     end.close()?;
     Ok(bytes)
@@ -331,15 +331,15 @@ fn compact(
 ) -> Result<(i64, u64), Fault> {
     let (mut reached, mut freed) = (done, 0);
     let mut stale: Vec<ChangeId> = Vec::new();
-    let mut gone: Vec<Record> = Vec::new();
+    let mut tombstones: Vec<Record> = Vec::new();
     let mut rows = revs.range((done as u64, 0)..=(target as u64, u32::MAX))?.enumerate();
     loop {
         let Some((seen, row)) = rows.next() else {
             reached = target;
             break;
         };
-        let (place, value) = row?;
-        let revision = place.value().0 as i64;
+        let (change_id, value) = row?;
+        let revision = change_id.value().0 as i64;
         // At least one new revision per step, however large, or there would be no progress.
         if seen >= COMPACT_RECORDS_MAX && revision > reached && reached > done {
             break;
@@ -348,18 +348,18 @@ fn compact(
         let record = Record::decode(value.value())?;
         stale.extend(record.prev);
         if !record.head.is_live() && revision < target {
-            gone.push(record);
+            tombstones.push(record);
         }
     }
     drop(rows);
-    for place in stale {
-        freed += revs.remove(place.row())?.map_or(0, |row| REV_BYTES + row.value().len() as u64);
+    for change_id in stale {
+        freed += revs.remove(change_id.row())?.map_or(0, |row| REV_BYTES + row.value().len() as u64);
     }
-    for record in gone {
-        let row = revs.remove(record.head.place.row())?;
+    for record in tombstones {
+        let row = revs.remove(record.head.change_id.row())?;
         freed += row.map_or(0, |row| REV_BYTES + row.value().len() as u64);
         let newest = keys.get(record.key.as_ref())?.map(|row| Head::decode(row.value())).transpose()?;
-        if newest.is_some_and(|head| head.place == record.head.place) {
+        if newest.is_some_and(|head| head.change_id == record.head.change_id) {
             let row = keys.remove(record.key.as_ref())?;
             freed += row.map_or(0, |row| (record.key.len() + row.value().len()) as u64);
         }
@@ -441,8 +441,8 @@ impl View {
     }
 
     /// The change at a place; `None` when it is compacted away.
-    pub(crate) fn record(&self, place: ChangeId) -> Result<Option<Record>, Fault> {
-        Ok(self.revs.get(place.row())?.map(|row| Record::decode(row.value())).transpose()?)
+    pub(crate) fn record(&self, change_id: ChangeId) -> Result<Option<Record>, Fault> {
+        Ok(self.revs.get(change_id.row())?.map(|row| Record::decode(row.value())).transpose()?)
     }
 
     /// Keys and heads in a range, in order, deleted keys included.
@@ -469,8 +469,8 @@ impl View {
     pub(crate) fn leases(&self) -> Result<BTreeMap<i64, (LeaseTtl, Vec<Bytes>)>, Fault> {
         let mut leases = BTreeMap::new();
         for row in self.txn.open_table(LEASES)?.iter()? {
-            let (id, terms) = row?;
-            leases.insert(id.value(), (LeaseTtl::decode(terms.value())?, Vec::new()));
+            let (id, ttl) = row?;
+            leases.insert(id.value(), (LeaseTtl::decode(ttl.value())?, Vec::new()));
         }
         for row in self.txn.open_table(LEASE_KEYS)?.iter()? {
             let row = row?.0;

@@ -39,8 +39,8 @@ struct Hasher {
 impl Hasher {
     fn change(&mut self, head: &Head, key: &[u8], value: &[u8]) {
         self.row.clear();
-        put_i64(&mut self.row, head.place.revision);
-        put_varint(&mut self.row, u64::from(head.place.sub));
+        put_i64(&mut self.row, head.change_id.revision);
+        put_varint(&mut self.row, u64::from(head.change_id.sub));
         put_i64(&mut self.row, head.create_revision);
         put_i64(&mut self.row, head.version);
         put_i64(&mut self.row, head.lease);
@@ -68,7 +68,7 @@ impl Store {
 
     /// Hashes everything there is, leases included.
     pub(crate) fn hash_all(&self) -> Result<HashKv, Error> {
-        let leases = self.lease_terms();
+        let leases = self.lease_ttls();
         self.hash(0, |hasher| {
             for (id, ttl_s) in leases {
                 hasher.number(id);
@@ -80,7 +80,7 @@ impl Store {
     fn hash(&self, revision: i64, more: impl FnOnce(&mut Hasher)) -> Result<HashKv, Error> {
         let mut hasher = Hasher { sha: Sha256::new(), row: Vec::new() };
         let (at, meta, base, view, recent) = self.read_state(|state| {
-            let at = state.read_at(revision)?;
+            let at = state.resolve_revision(revision)?;
             let compacted = state.meta.compact_revision;
             let base = (compacted > 0).then(|| state.scan(&KeyRange::From(Bytes::new()), compacted));
             let recent: Vec<Arc<Record>> = state.recent(compacted + 1);
@@ -96,7 +96,7 @@ impl Store {
                     Ok(())
                 })?;
             }
-            let covered = |record: &Record| record.head.place.revision <= at;
+            let covered = |record: &Record| record.head.change_id.revision <= at;
             for record in view.changes(meta.compact_revision + 1)? {
                 let record = record?;
                 if !covered(&record) {

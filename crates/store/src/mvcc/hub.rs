@@ -30,7 +30,7 @@ struct Inner {
     by_key: HashMap<Bytes, Vec<Watcher>>,
     ranges: Vec<Watcher>,
     added: usize,
-    progress: usize,
+    progress_watchers: usize,
     closed: bool,
 }
 
@@ -42,7 +42,7 @@ impl Hub {
     /// Lets a watcher that has everything before `from` have the rest as it happens. If
     /// `from` was published already it is given back, to read it first. A `from` of 0
     /// means what comes after `newest`, the newest revision that its caller can have seen.
-    pub(crate) fn join(&self, mut watcher: Watcher, from: i64, newest: i64) -> Option<Watcher> {
+    pub(crate) fn register(&self, mut watcher: Watcher, from: i64, newest: i64) -> Option<Watcher> {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
         if inner.closed {
@@ -58,7 +58,7 @@ impl Hub {
             inner.added = 0;
             inner.retain(|watcher| !watcher.sender.is_closed());
         }
-        inner.progress += usize::from(watcher.progress);
+        inner.progress_watchers += usize::from(watcher.progress);
         match &watcher.range {
             KeyRange::Key(key) => inner.by_key.entry(key.clone()).or_default().push(watcher),
             KeyRange::Range(..) | KeyRange::From(_) => inner.ranges.push(watcher),
@@ -69,13 +69,13 @@ impl Hub {
     /// Tells the watchers of one revision's changes. `prev` finds what a change replaced; it
     /// is asked once per change, however many watchers want to know.
     pub(crate) fn publish(&self, changes: &[Arc<Record>], prev: impl Fn(&Record) -> Option<KeyValue>) {
-        let Some(revision) = changes.first().map(|record| record.head.place.revision) else { return };
+        let Some(revision) = changes.first().map(|record| record.head.change_id.revision) else { return };
         let mut inner = self.inner.lock();
         inner.published = revision;
         let mut replaced: Vec<Option<Option<KeyValue>>> = vec![None; changes.len()];
-        let mut event = |watcher: &Watcher, at: usize| -> Event {
-            let record = &changes[at];
-            let prev = watcher.prev_kv.then(|| replaced[at].get_or_insert_with(|| prev(record)).clone());
+        let mut event = |watcher: &Watcher, index: usize| -> Event {
+            let record = &changes[index];
+            let prev = watcher.prev_kv.then(|| replaced[index].get_or_insert_with(|| prev(record)).clone());
             record.event(prev.flatten())
         };
         let mut ended = false;
@@ -83,19 +83,19 @@ impl Hub {
             let events: Vec<Event> = changes
                 .iter()
                 .enumerate()
-                .filter(|(_, record)| watcher.range.contains(&record.key) && watcher.passes(record.kind()))
-                .map(|(at, _)| event(watcher, at))
+                .filter(|(_, record)| watcher.range.contains(&record.key) && watcher.allows(record.kind()))
+                .map(|(index, _)| event(watcher, index))
                 .collect();
             if !events.is_empty() {
-                ended |= !keep(watcher, WatchMessage::Events { revision, events });
+                ended |= !send_or_end(watcher, WatchMessage::Events { revision, events });
             }
         }
         if !inner.by_key.is_empty() {
-            for (at, record) in changes.iter().enumerate() {
+            for (index, record) in changes.iter().enumerate() {
                 for watcher in inner.by_key.get_mut(&record.key).into_iter().flatten() {
-                    if watcher.from <= revision && watcher.passes(record.kind()) {
-                        let events = vec![event(watcher, at)];
-                        ended |= !keep(watcher, WatchMessage::Events { revision, events });
+                    if watcher.from <= revision && watcher.allows(record.kind()) {
+                        let events = vec![event(watcher, index)];
+                        ended |= !send_or_end(watcher, WatchMessage::Events { revision, events });
                     }
                 }
             }
@@ -106,7 +106,7 @@ impl Hub {
     }
 
     /// Tells the watchers of a group how far they are.
-    pub(crate) fn progress_of(&self, group: u64) {
+    pub(crate) fn send_group_progress(&self, group: u64) {
         let mut inner = self.inner.lock();
         let revision = inner.published;
         inner.retain(|watcher| {
@@ -118,29 +118,29 @@ impl Hub {
 
     /// Tells watchers that asked for it, and that heard nothing since the last call, how
     /// far they are.
-    pub(crate) fn progress(&self) {
+    pub(crate) fn send_progress(&self) {
         let mut inner = self.inner.lock();
         let revision = inner.published;
         inner.retain(|watcher| {
             let due = watcher.progress && !watcher.busy && watcher.from <= revision + 1;
-            let goes_on =
+            let is_alive =
                 !watcher.sender.is_closed() && (!due || watcher.send(WatchMessage::Progress { revision }));
             watcher.busy = false;
-            goes_on
+            is_alive
         });
     }
 
     /// Whether anybody asked for progress messages.
     pub(crate) fn wants_progress(&self) -> bool {
-        self.inner.lock().progress > 0
+        self.inner.lock().progress_watchers > 0
     }
 
     /// Ends all watches, for good or, when the state jumped, for those that begin later to
     /// go on from `revision`.
-    pub(crate) fn end_all(&self, why: &Error, revision: Option<i64>) {
+    pub(crate) fn end_all(&self, error: &Error, revision: Option<i64>) {
         let mut inner = self.inner.lock();
         inner.retain(|watcher| {
-            watcher.end(why.clone());
+            watcher.end(error.clone());
             false
         });
         match revision {
@@ -153,19 +153,19 @@ impl Hub {
 /// Marks a watcher as ended.
 const ENDED: i64 = i64::MAX;
 
-fn keep(watcher: &mut Watcher, message: WatchMessage) -> bool {
-    let goes_on = watcher.send(message);
-    if !goes_on {
+fn send_or_end(watcher: &mut Watcher, message: WatchMessage) -> bool {
+    let is_alive = watcher.send(message);
+    if !is_alive {
         watcher.from = ENDED;
     }
-    goes_on
+    is_alive
 }
 
 impl Inner {
-    fn retain(&mut self, mut goes_on: impl FnMut(&mut Watcher) -> bool) {
-        let progress = &mut self.progress;
+    fn retain(&mut self, mut is_alive: impl FnMut(&mut Watcher) -> bool) {
+        let progress = &mut self.progress_watchers;
         let mut keep = |watcher: &mut Watcher| {
-            let keep = goes_on(watcher);
+            let keep = is_alive(watcher);
             *progress -= usize::from(!keep && watcher.progress);
             keep
         };

@@ -55,7 +55,7 @@ impl View {
     pub(crate) fn next_rows(&self, cursor: &mut Cursor) -> Result<Option<Vec<u8>>, Fault> {
         while TABLES.contains(&cursor.table) {
             let mut out = vec![cursor.table];
-            self.run(cursor, &mut out)?;
+            self.read_batch(cursor, &mut out)?;
             if out.len() > 1 {
                 return Ok(Some(out));
             }
@@ -64,7 +64,7 @@ impl View {
         Ok(None)
     }
 
-    fn run(&self, cursor: &mut Cursor, out: &mut Vec<u8>) -> Result<(), Fault> {
+    fn read_batch(&self, cursor: &mut Cursor, out: &mut Vec<u8>) -> Result<(), Fault> {
         let after = cursor.after.take();
         let after = after.as_deref();
         let mut last = None;
@@ -77,7 +77,7 @@ impl View {
                     let ((revision, sub), mut bytes) = (key.value(), Vec::with_capacity(12));
                     bytes.extend(revision.to_be_bytes());
                     bytes.extend(sub.to_be_bytes());
-                    if !push(out, &mut last, bytes, value.value()) {
+                    if !push_row(out, &mut last, bytes, value.value()) {
                         break;
                     }
                 }
@@ -86,30 +86,30 @@ impl View {
                 let from: Bound<&[u8]> = after.map_or(Bound::Unbounded, Bound::Excluded);
                 for row in self.keys().range::<&[u8]>((from, Bound::Unbounded))? {
                     let (key, value) = row?;
-                    if !push(out, &mut last, key.value().to_vec(), value.value()) {
+                    if !push_row(out, &mut last, key.value().to_vec(), value.value()) {
                         break;
                     }
                 }
             }
             2 => {
-                let from = after.map_or(Bound::Unbounded, |key| Bound::Excluded(number(key)));
+                let from = after.map_or(Bound::Unbounded, |key| Bound::Excluded(be_i64(key)));
                 for row in self.txn().open_table(LEASES)?.range((from, Bound::Unbounded))? {
                     let (key, value) = row?;
-                    if !push(out, &mut last, key.value().to_be_bytes().to_vec(), value.value()) {
+                    if !push_row(out, &mut last, key.value().to_be_bytes().to_vec(), value.value()) {
                         break;
                     }
                 }
             }
             3 => {
                 let from = after.map_or(Bound::Unbounded, |key| {
-                    Bound::Excluded((number(key), key.get(8..).unwrap_or_default()))
+                    Bound::Excluded((be_i64(key), key.get(8..).unwrap_or_default()))
                 });
                 for row in
                     self.txn().open_table(LEASE_KEYS)?.range::<(i64, &[u8])>((from, Bound::Unbounded))?
                 {
                     let row = row?.0;
                     let (id, key) = row.value();
-                    if !push(out, &mut last, [&id.to_be_bytes(), key].concat(), &[]) {
+                    if !push_row(out, &mut last, [&id.to_be_bytes(), key].concat(), &[]) {
                         break;
                     }
                 }
@@ -119,7 +119,7 @@ impl View {
                 let from: Bound<&str> = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
                 for row in self.txn().open_table(META)?.range::<&str>((from, Bound::Unbounded))? {
                     let (key, value) = row?;
-                    if !push(out, &mut last, key.value().as_bytes().to_vec(), value.value()) {
+                    if !push_row(out, &mut last, key.value().as_bytes().to_vec(), value.value()) {
                         break;
                     }
                 }
@@ -131,7 +131,7 @@ impl View {
 }
 
 /// Appends a row; answers whether another one may follow.
-fn push(out: &mut Vec<u8>, last: &mut Option<Vec<u8>>, key: Vec<u8>, value: &[u8]) -> bool {
+fn push_row(out: &mut Vec<u8>, last: &mut Option<Vec<u8>>, key: Vec<u8>, value: &[u8]) -> bool {
     put_bytes(out, &key);
     put_bytes(out, value);
     *last = Some(key);
@@ -140,10 +140,10 @@ fn push(out: &mut Vec<u8>, last: &mut Option<Vec<u8>>, key: Vec<u8>, value: &[u8
 
 fn revs_key(key: &[u8]) -> (u64, u32) {
     let sub = key.get(8..12).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes);
-    (number(key) as u64, sub)
+    (be_i64(key) as u64, sub)
 }
 
-fn number(key: &[u8]) -> i64 {
+fn be_i64(key: &[u8]) -> i64 {
     key.get(..8).and_then(|bytes| bytes.try_into().ok()).map_or(0, i64::from_be_bytes)
 }
 
@@ -152,16 +152,16 @@ fn number(key: &[u8]) -> i64 {
 pub(crate) struct Incoming {
     disk: Disk,
     /// Which of those that began it is, and which began last.
-    turn: u64,
+    generation: u64,
     newest: Arc<Mutex<u64>>,
 }
 
 impl Incoming {
     /// Begins with nothing; what arrived before goes.
     pub(crate) fn begin(disk: &Disk, newest: &Arc<Mutex<u64>>) -> Result<Self, Fault> {
-        let mut turn = newest.lock();
-        *turn += 1;
-        let txn = disk.begin()?;
+        let mut generation = newest.lock();
+        *generation += 1;
+        let txn = disk.begin_write()?;
         drop_incoming(&txn)?;
         txn.open_table(NEW_REVS)?;
         txn.open_table(NEW_KEYS)?;
@@ -169,16 +169,16 @@ impl Incoming {
         txn.open_table(NEW_LEASE_KEYS)?;
         txn.open_table(NEW_META)?;
         txn.commit()?;
-        Ok(Self { disk: disk.clone(), turn: *turn, newest: newest.clone() })
+        Ok(Self { disk: disk.clone(), generation: *generation, newest: newest.clone() })
     }
 
     /// Adds runs of rows, in one commit.
-    pub(crate) fn write(&self, runs: Vec<Bytes>) -> Result<(), Fault> {
-        let turn = self.newest.lock();
-        self.check(*turn)?;
-        let txn = self.disk.begin()?;
-        for run in runs {
-            add(&txn, run)?;
+    pub(crate) fn write(&self, batches: Vec<Bytes>) -> Result<(), Fault> {
+        let generation = self.newest.lock();
+        self.check(*generation)?;
+        let txn = self.disk.begin_write()?;
+        for batch in batches {
+            insert_batch(&txn, batch)?;
         }
         txn.commit()?;
         Ok(())
@@ -186,9 +186,9 @@ impl Incoming {
 
     /// Takes the place of the present state, in one commit.
     pub(crate) fn install(&self) -> Result<(), Fault> {
-        let turn = self.newest.lock();
-        self.check(*turn)?;
-        let txn = self.disk.begin()?;
+        let generation = self.newest.lock();
+        self.check(*generation)?;
+        let txn = self.disk.begin_write()?;
         if txn.open_table(NEW_META)?.get(super::disk::META_ROW)?.is_none() {
             return Err(Fault::corrupted(format!("{STATE_FILE}: what arrived lacks its state record")));
         }
@@ -207,15 +207,19 @@ impl Incoming {
     }
 
     fn check(&self, newest: u64) -> Result<(), Fault> {
-        if self.turn == newest { Ok(()) } else { Err(Fault::corrupted("another snapshot began to arrive")) }
+        if self.generation == newest {
+            Ok(())
+        } else {
+            Err(Fault::corrupted("another snapshot began to arrive"))
+        }
     }
 }
 
 /// Forgets a state that did not arrive before the file was closed.
-pub(super) fn forget_incoming(disk: &Disk) -> Result<(), Fault> {
-    let tables: Vec<_> = disk.read()?.list_tables()?.collect();
+pub(super) fn discard_incomplete(disk: &Disk) -> Result<(), Fault> {
+    let tables: Vec<_> = disk.begin_read()?.list_tables()?.collect();
     if tables.iter().any(|table| table.name().starts_with("incoming_")) {
-        let txn = disk.begin()?;
+        let txn = disk.begin_write()?;
         drop_incoming(&txn)?;
         txn.commit()?;
     }
@@ -231,11 +235,11 @@ fn drop_incoming(txn: &WriteTransaction) -> Result<(), Fault> {
     Ok(())
 }
 
-fn add(txn: &WriteTransaction, run: Bytes) -> Result<(), Fault> {
-    let mut reader = Reader::new("snapshot rows", run);
+fn insert_batch(txn: &WriteTransaction, batch: Bytes) -> Result<(), Fault> {
+    let mut reader = Reader::new("snapshot rows", batch);
     let table = reader.u8()?;
     let mut row = || -> Result<Option<(Bytes, Bytes)>, DecodeError> {
-        if reader.end().is_ok() {
+        if reader.expect_end().is_ok() {
             return Ok(None);
         }
         Ok(Some((reader.bytes()?, reader.bytes()?)))
@@ -256,13 +260,13 @@ fn add(txn: &WriteTransaction, run: Bytes) -> Result<(), Fault> {
         2 => {
             let mut to = txn.open_table(NEW_LEASES)?;
             while let Some((key, value)) = row()? {
-                to.insert(number(&key), value.as_ref())?;
+                to.insert(be_i64(&key), value.as_ref())?;
             }
         }
         3 => {
             let mut to = txn.open_table(NEW_LEASE_KEYS)?;
             while let Some((key, _)) = row()? {
-                to.insert((number(&key), key.get(8..).unwrap_or_default()), ())?;
+                to.insert((be_i64(&key), key.get(8..).unwrap_or_default()), ())?;
             }
         }
         4 => {

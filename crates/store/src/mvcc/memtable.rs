@@ -38,14 +38,14 @@ impl Memtable {
 
     /// Adds a change; it must come after all others.
     pub(crate) fn push(&mut self, record: Arc<Record>) {
-        debug_assert!(self.log.last().is_none_or(|last| last.head.place < record.head.place));
+        debug_assert!(self.log.last().is_none_or(|last| last.head.change_id < record.head.change_id));
         self.bytes += record.bytes();
         self.keys.insert(record.key.clone(), record.clone());
         self.log.push(record);
     }
 
-    pub(crate) fn set_lease(&mut self, id: i64, terms: Option<LeaseTtl>) {
-        self.leases.insert(id, terms);
+    pub(crate) fn set_lease(&mut self, id: i64, ttl: Option<LeaseTtl>) {
+        self.leases.insert(id, ttl);
     }
 
     pub(crate) fn set_lease_key(&mut self, id: i64, key: Bytes, attached: bool) {
@@ -59,7 +59,7 @@ impl Memtable {
 
     /// Changes from a revision on.
     pub(crate) fn log_from(&self, revision: i64) -> &[Arc<Record>] {
-        let at = self.log.partition_point(|record| record.head.place.revision < revision);
+        let at = self.log.partition_point(|record| record.head.change_id.revision < revision);
         &self.log[at..]
     }
 
@@ -68,7 +68,7 @@ impl Memtable {
     }
 
     pub(crate) fn leases(&self) -> impl Iterator<Item = (i64, Option<LeaseTtl>)> {
-        self.leases.iter().map(|(id, terms)| (*id, *terms))
+        self.leases.iter().map(|(id, ttl)| (*id, *ttl))
     }
 
     pub(crate) fn lease_keys(&self) -> impl Iterator<Item = (&(i64, Bytes), bool)> {
@@ -81,8 +81,8 @@ impl Memtable {
     }
 
     /// The change at a place.
-    pub(crate) fn at(&self, place: ChangeId) -> Option<&Arc<Record>> {
-        let at = self.log.binary_search_by_key(&place, |record| record.head.place).ok()?;
+    pub(crate) fn get(&self, change_id: ChangeId) -> Option<&Arc<Record>> {
+        let at = self.log.binary_search_by_key(&change_id, |record| record.head.change_id).ok()?;
         self.log.get(at)
     }
 

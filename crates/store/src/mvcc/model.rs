@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     disk::Disk,
-    store::{Flushing, Store},
+    store::{FlushMode, Store},
 };
 use crate::{
     clock::ManualClock,
@@ -108,7 +108,7 @@ impl Model {
     }
 }
 
-struct Bench<'a> {
+struct Harness<'a> {
     dir: &'a Path,
     store: Arc<Store>,
     model: Model,
@@ -120,11 +120,11 @@ struct Bench<'a> {
 fn open(dir: &Path) -> Arc<Store> {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
     let file = Source::File(dir.join("state.redb"));
-    let how = Flushing { inline: false, ephemeral: false };
-    Store::new(Disk::open(file, 1 << 20).unwrap(), lessor, how, DiskHealth::default()).unwrap()
+    let mode = FlushMode { inline: false, ephemeral: false };
+    Store::new(Disk::open(file, 1 << 20).unwrap(), lessor, mode, DiskHealth::default()).unwrap()
 }
 
-impl Bench<'_> {
+impl Harness<'_> {
     fn apply(&mut self, command: Command) {
         self.index += 1;
         let log_id = LogId::new_term_index(1, self.index);
@@ -209,20 +209,20 @@ impl Bench<'_> {
             let limit = random.next(4) as usize;
             let range = random.range();
             let request = RangeRequest { revision, limit, ..RangeRequest::new(range.clone()) };
-            let answer = self.store.range(&request);
+            let response = self.store.range(&request);
             if revision > newest {
-                assert_eq!(answer, Err(Error::FutureRevision));
+                assert_eq!(response, Err(Error::FutureRevision));
             } else if revision > 0 && revision < self.model.compacted {
-                assert_eq!(answer, Err(Error::Compacted { compact_revision: self.model.compacted }));
+                assert_eq!(response, Err(Error::Compacted { compact_revision: self.model.compacted }));
             } else {
                 let at = if revision == 0 { newest } else { revision };
                 let keys = self.model.revisions.range(..=at).next_back().map(|(_, (keys, _))| keys).unwrap();
                 let expected: Vec<_> = keys.values().filter(|kv| range.contains(&kv.key)).cloned().collect();
-                let answer = answer.unwrap();
-                assert_eq!(answer.count as usize, expected.len(), "{range:?} at {at} of {newest}");
+                let response = response.unwrap();
+                assert_eq!(response.count as usize, expected.len(), "{range:?} at {at} of {newest}");
                 let shown = if limit == 0 { expected.len() } else { limit.min(expected.len()) };
-                assert_eq!(answer.kvs, expected[..shown], "{range:?} at {at} of {newest}");
-                assert_eq!(answer.more, shown < expected.len());
+                assert_eq!(response.kvs, expected[..shown], "{range:?} at {at} of {newest}");
+                assert_eq!(response.more, shown < expected.len());
             }
         }
     }
@@ -265,14 +265,15 @@ fn agrees_with_the_model() {
         let mut random = Random(seed);
         let revisions = BTreeMap::from([(1, (Keys::new(), Vec::new()))]);
         let model = Model { revisions, compacted: 0, leases: Vec::new() };
-        let mut bench = Bench { dir: dir.path(), store: open(dir.path()), model, log: Vec::new(), index: 0 };
+        let mut harness =
+            Harness { dir: dir.path(), store: open(dir.path()), model, log: Vec::new(), index: 0 };
         for _ in 0..150 {
-            bench.step(&mut random);
-            bench.check_reads(&mut random);
-            bench.check_history(&mut random);
+            harness.step(&mut random);
+            harness.check_reads(&mut random);
+            harness.check_history(&mut random);
         }
-        bench.flush();
-        assert_eq!(bench.store.view().meta.compacted, bench.model.compacted, "compaction is carried out");
+        harness.flush();
+        assert_eq!(harness.store.view().meta.compacted, harness.model.compacted, "compaction is carried out");
     }
 }
 
@@ -281,27 +282,27 @@ fn compaction_leaves_only_what_can_be_read() {
     let dir = tempfile::tempdir().unwrap();
     let revisions = BTreeMap::from([(1, (Keys::new(), Vec::new()))]);
     let model = Model { revisions, compacted: 0, leases: Vec::new() };
-    let mut bench = Bench { dir: dir.path(), store: open(dir.path()), model, log: Vec::new(), index: 0 };
+    let mut harness = Harness { dir: dir.path(), store: open(dir.path()), model, log: Vec::new(), index: 0 };
     // More changes than one step of a compaction takes.
     let changes = super::disk::COMPACT_RECORDS_MAX as i64 * 2 + 10;
     for i in 0..changes {
         let put = PutRequest::new(format!("/{}", i % 5), i.to_string());
-        bench.txn(TxnRequest { success: vec![Op::Put(put)], ..TxnRequest::default() });
+        harness.txn(TxnRequest { success: vec![Op::Put(put)], ..TxnRequest::default() });
     }
     let delete = DeleteRequest { range: KeyRange::Key("/0".into()), prev_kv: false };
-    bench.txn(TxnRequest { success: vec![Op::Delete(delete)], ..TxnRequest::default() });
-    let newest = bench.model.newest().0;
-    bench.apply(Command::Compact { revision: newest - 1 });
-    bench.flush();
-    let rows = |bench: &Bench| bench.store.view().changes(0).unwrap().count();
-    assert_eq!(rows(&bench), 5 + 1, "five keys as of then, and the deletion after it");
+    harness.txn(TxnRequest { success: vec![Op::Delete(delete)], ..TxnRequest::default() });
+    let newest = harness.model.newest().0;
+    harness.apply(Command::Compact { revision: newest - 1 });
+    harness.flush();
+    let rows = |harness: &Harness| harness.store.view().changes(0).unwrap().count();
+    assert_eq!(rows(&harness), 5 + 1, "five keys as of then, and the deletion after it");
     let put = PutRequest::new("/1", "last");
-    bench.txn(TxnRequest { success: vec![Op::Put(put)], ..TxnRequest::default() });
-    bench.apply(Command::Compact { revision: newest + 1 });
-    bench.flush();
-    assert_eq!(rows(&bench), 4);
+    harness.txn(TxnRequest { success: vec![Op::Put(put)], ..TxnRequest::default() });
+    harness.apply(Command::Compact { revision: newest + 1 });
+    harness.flush();
+    assert_eq!(rows(&harness), 4);
     assert_eq!(
-        bench.store.view().heads(&KeyRange::prefix("")).unwrap().count(),
+        harness.store.view().heads(&KeyRange::prefix("")).unwrap().count(),
         4,
         "the deleted key is gone for good"
     );

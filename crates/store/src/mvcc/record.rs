@@ -27,7 +27,7 @@ impl ChangeId {
 /// What is known of a key after a change, without its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
-    pub(crate) place: ChangeId,
+    pub(crate) change_id: ChangeId,
     pub(crate) create_revision: i64,
     /// Writes since creation; 0 says that the key is deleted.
     pub(crate) version: i64,
@@ -47,23 +47,23 @@ impl Head {
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("key row", Bytes::copy_from_slice(row));
-        reader.format(FORMAT)?;
+        reader.expect_format(FORMAT)?;
         let head = Self::read(&mut reader)?;
-        reader.end()?;
+        reader.expect_end()?;
         Ok(head)
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        put_i64(out, self.place.revision);
-        put_varint(out, u64::from(self.place.sub));
+        put_i64(out, self.change_id.revision);
+        put_varint(out, u64::from(self.change_id.sub));
         put_i64(out, self.create_revision);
         put_i64(out, self.version);
         put_i64(out, self.lease);
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let place = ChangeId { revision: reader.i64()?, sub: reader.u32()? };
-        Ok(Self { place, create_revision: reader.i64()?, version: reader.i64()?, lease: reader.i64()? })
+        let change_id = ChangeId { revision: reader.i64()?, sub: reader.u32()? };
+        Ok(Self { change_id, create_revision: reader.i64()?, version: reader.i64()?, lease: reader.i64()? })
     }
 }
 
@@ -90,7 +90,7 @@ impl Record {
             key: self.key.clone(),
             value: if keys_only { Bytes::new() } else { self.value.clone() },
             create_revision: self.head.create_revision,
-            mod_revision: self.head.place.revision,
+            mod_revision: self.head.change_id.revision,
             version: self.head.version,
             lease: self.head.lease,
         }
@@ -123,7 +123,7 @@ impl Record {
 
     pub(crate) fn decode(row: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("record", Bytes::copy_from_slice(row));
-        reader.format(FORMAT)?;
+        reader.expect_format(FORMAT)?;
         let head = Head::read(&mut reader)?;
         let prev = ChangeId { revision: reader.i64()?, sub: reader.u32()? };
         let key = reader.bytes()?;
@@ -138,8 +138,8 @@ mod tests {
 
     #[test]
     fn rows_survive() {
-        let place = ChangeId { revision: 1 << 40, sub: 3 };
-        let head = Head { place, create_revision: 5, version: 9, lease: -1 };
+        let change_id = ChangeId { revision: 1 << 40, sub: 3 };
+        let head = Head { change_id, create_revision: 5, version: 9, lease: -1 };
         for prev in [None, Some(ChangeId { revision: 7, sub: 0 })] {
             let record = Record { head, key: "/k".into(), value: "value".into(), prev };
             let mut out = Vec::new();

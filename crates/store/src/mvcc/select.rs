@@ -15,7 +15,7 @@ use crate::{
 
 impl Scan {
     /// Answers a range request; `revision` is the store's, for the answer's header.
-    pub(crate) fn answer(self, request: &RangeRequest, revision: i64) -> Result<RangeResponse, Fault> {
+    pub(crate) fn into_response(self, request: &RangeRequest, revision: i64) -> Result<RangeResponse, Fault> {
         let limit = if request.limit == 0 { usize::MAX } else { request.limit };
         let mut response = RangeResponse { revision, ..RangeResponse::default() };
         if request.count_only {
@@ -109,13 +109,13 @@ fn compare(target: SortTarget, a: &ScannedKey, b: &ScannedKey) -> Ordering {
         SortTarget::Key | SortTarget::Value => a.key.cmp(&b.key),
         SortTarget::Version => a.head.version.cmp(&b.head.version),
         SortTarget::CreateRevision => a.head.create_revision.cmp(&b.head.create_revision),
-        SortTarget::ModRevision => a.head.place.cmp(&b.head.place),
+        SortTarget::ModRevision => a.head.change_id.cmp(&b.head.change_id),
     }
 }
 
 fn in_bounds(request: &RangeRequest, head: &Head) -> bool {
     let within =
         |revision: i64, min: i64, max: i64| (min == 0 || revision >= min) && (max == 0 || revision <= max);
-    within(head.place.revision, request.min_mod_revision, request.max_mod_revision)
+    within(head.change_id.revision, request.min_mod_revision, request.max_mod_revision)
         && within(head.create_revision, request.min_create_revision, request.max_create_revision)
 }

@@ -54,7 +54,7 @@ impl Section {
 pub(crate) struct Writer<F> {
     sink: F,
     buffer: Vec<u8>,
-    piece: usize,
+    chunk_bytes: usize,
     written: u64,
     sha: Sha256,
 }
@@ -64,29 +64,29 @@ pub(crate) struct Writer<F> {
 pub(crate) struct Stopped;
 
 impl<F: FnMut(Bytes) -> Result<(), Stopped>> Writer<F> {
-    pub(crate) fn new(piece: usize, sink: F) -> Self {
-        let mut buffer = Vec::with_capacity(piece);
+    pub(crate) fn new(chunk: usize, sink: F) -> Self {
+        let mut buffer = Vec::with_capacity(chunk);
         buffer.extend_from_slice(MAGIC);
         buffer.push(FORMAT);
-        Self { sink, buffer, piece, written: 0, sha: Sha256::new() }
+        Self { sink, buffer, chunk_bytes: chunk, written: 0, sha: Sha256::new() }
     }
 
     pub(crate) fn row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), Stopped> {
         self.buffer.push(section as u8);
         put_bytes(&mut self.buffer, key);
         put_bytes(&mut self.buffer, value);
-        while self.buffer.len() >= self.piece {
-            let rest = self.buffer.split_off(self.piece);
+        while self.buffer.len() >= self.chunk_bytes {
+            let rest = self.buffer.split_off(self.chunk_bytes);
             self.flush(rest)?;
         }
         Ok(())
     }
 
     fn flush(&mut self, rest: Vec<u8>) -> Result<(), Stopped> {
-        let piece = std::mem::replace(&mut self.buffer, rest);
-        self.sha.update(&piece);
-        self.written += piece.len() as u64;
-        (self.sink)(Bytes::from(piece))
+        let chunk = std::mem::replace(&mut self.buffer, rest);
+        self.sha.update(&chunk);
+        self.written += chunk.len() as u64;
+        (self.sink)(Bytes::from(chunk))
     }
 
     /// Writes the end; answers the size of the whole.
@@ -138,7 +138,7 @@ pub(crate) fn read(
         return Err(ReadError::Damaged("it has no checksum: it is cut short, or not a snapshot"));
     }
     let body = BufReader::with_capacity(1 << 20, source);
-    let mut body = Hashing { source: body.take(size), left: size - CHECKSUM_BYTES, sha: Sha256::new() };
+    let mut body = HashingReader { source: body.take(size), left: size - CHECKSUM_BYTES, sha: Sha256::new() };
     let mut head = [0; 17];
     body.read_exact(&mut head)?;
     if &head[..16] != MAGIC {
@@ -164,7 +164,7 @@ pub(crate) fn read(
     let mut padding = Vec::new();
     let left = body.left;
     (&mut body).take(left).read_to_end(&mut padding)?;
-    let Hashing { mut source, sha, .. } = body;
+    let HashingReader { mut source, sha, .. } = body;
     let mut checksum = [0; 32];
     source.read_exact(&mut checksum)?;
     if sha.finalize().as_slice() != checksum {
@@ -174,23 +174,23 @@ pub(crate) fn read(
 }
 
 /// Hashes what is read, which is at most the body.
-struct Hashing<R> {
+struct HashingReader<R> {
     source: R,
     left: u64,
     sha: Sha256,
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = usize::try_from(self.left).unwrap_or(usize::MAX).min(buffer.len());
-        let n = self.source.read(&mut buffer[..most])?;
+        let limit = usize::try_from(self.left).unwrap_or(usize::MAX).min(buffer.len());
+        let n = self.source.read(&mut buffer[..limit])?;
         self.left -= n as u64;
         self.sha.update(&buffer[..n]);
         Ok(n)
     }
 }
 
-impl<R: Read> Hashing<R> {
+impl<R: Read> HashingReader<R> {
     fn byte(&mut self) -> Result<u8, ReadError> {
         let mut byte = [0];
         self.read_exact(&mut byte)?;
@@ -225,9 +225,9 @@ impl<R: Read> Hashing<R> {
 mod tests {
     use super::*;
 
-    fn written(piece: usize) -> (Vec<u8>, u64) {
+    fn written(chunk: usize) -> (Vec<u8>, u64) {
         let mut out = Vec::new();
-        let mut writer = Writer::new(piece, |bytes| {
+        let mut writer = Writer::new(chunk, |bytes| {
             out.extend_from_slice(&bytes);
             Ok(())
         });
@@ -252,8 +252,8 @@ mod tests {
 
     #[test]
     fn rows_survive_in_any_pieces() {
-        for piece in [32, 512, 1 << 20] {
-            let (bytes, size) = written(piece);
+        for chunk in [32, 512, 1 << 20] {
+            let (bytes, size) = written(chunk);
             assert_eq!(bytes.len() as u64, size);
             assert_eq!(size % 512, 32);
             assert_eq!(read_all(&bytes).unwrap(), [301, 2, 20_200]);

@@ -22,7 +22,7 @@ use crate::{
 /// A lease with the keys attached to it.
 #[derive(Debug)]
 pub(crate) struct GrantedLease {
-    pub(crate) terms: LeaseTtl,
+    pub(crate) ttl: LeaseTtl,
     pub(crate) keys: BTreeSet<Bytes>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct State {
     pub(crate) leases: BTreeMap<i64, GrantedLease>,
     /// An entry was applied in part, since the file could not be read: nothing of this may be
     /// read or written any more. The log has it all.
-    pub(crate) is_torn: bool,
+    pub(crate) is_poisoned: bool,
 }
 
 /// A key that a scan found.
@@ -73,9 +73,9 @@ impl State {
     /// The state of the file.
     pub(crate) fn new(view: Arc<View>) -> Result<Self, Fault> {
         let leases = view.leases()?;
-        let leases = leases.into_iter().map(|(id, (terms, keys))| {
+        let leases = leases.into_iter().map(|(id, (ttl, keys))| {
             let keys = keys.into_iter().collect();
-            (id, GrantedLease { terms, keys })
+            (id, GrantedLease { ttl, keys })
         });
         let leases = leases.collect();
         Ok(Self {
@@ -85,18 +85,18 @@ impl State {
             frozen_meta: None,
             view,
             leases,
-            is_torn: false,
+            is_poisoned: false,
         })
     }
 
     /// Fails when an entry was applied in part.
-    pub(crate) fn check_whole(&self) -> Result<(), Fault> {
-        if self.is_torn { Err(Fault::corrupted("an entry was applied in part")) } else { Ok(()) }
+    pub(crate) fn check_poisoned(&self) -> Result<(), Fault> {
+        if self.is_poisoned { Err(Fault::corrupted("an entry was applied in part")) } else { Ok(()) }
     }
 
     /// The revision that a read shall see: `revision`, or the newest if it is 0.
-    pub(crate) fn read_at(&self, revision: i64) -> Result<i64, Error> {
-        if self.is_torn {
+    pub(crate) fn resolve_revision(&self, revision: i64) -> Result<i64, Error> {
+        if self.is_poisoned {
             return Err(Error::Io(
                 "the state could not be read, and the store has to be started again".into(),
             ));
@@ -120,15 +120,15 @@ impl State {
         }
     }
 
-    fn in_memory(&self, place: ChangeId) -> Option<&Arc<Record>> {
-        self.active.at(place).or_else(|| self.frozen.as_ref()?.at(place))
+    fn in_memory(&self, change_id: ChangeId) -> Option<&Arc<Record>> {
+        self.active.get(change_id).or_else(|| self.frozen.as_ref()?.get(change_id))
     }
 
     /// The change at a place; `None` when it is compacted away.
-    pub(crate) fn record(&self, place: ChangeId) -> Result<Option<Arc<Record>>, Fault> {
-        match self.in_memory(place) {
+    pub(crate) fn record(&self, change_id: ChangeId) -> Result<Option<Arc<Record>>, Fault> {
+        match self.in_memory(change_id) {
             Some(record) => Ok(Some(record.clone())),
-            None => Ok(self.view.record(place)?.map(Arc::new)),
+            None => Ok(self.view.record(change_id)?.map(Arc::new)),
         }
     }
 
@@ -166,12 +166,12 @@ impl State {
     /// The change of a key that a read at `at` sees, from its newest change in memory.
     fn overlay_entry(&self, newest: &Arc<Record>, at: i64) -> OverlayEntry {
         let mut record = newest;
-        while record.head.place.revision > at {
+        while record.head.change_id.revision > at {
             record = match record.prev {
                 None => return OverlayEntry::Absent,
-                Some(place) => match self.in_memory(place) {
+                Some(change_id) => match self.in_memory(change_id) {
                     Some(record) => record,
-                    None => return OverlayEntry::Before(place),
+                    None => return OverlayEntry::Before(change_id),
                 },
             };
         }
@@ -183,20 +183,20 @@ impl Scan {
     /// Calls `each` for every key that is there, in order.
     pub(crate) fn run(self, mut each: impl FnMut(ScannedKey) -> Result<(), Fault>) -> Result<(), Fault> {
         let mut disk = self.view.heads(&self.range)?;
-        let mut row = next(&mut disk)?;
-        for (key, seen) in self.overlay {
+        let mut row = next_head(&mut disk)?;
+        for (key, entry) in self.overlay {
             while let Some((on_disk, head)) = row.take_if(|(on_disk, _)| *on_disk < key) {
-                if let Some(found) = on_file(&self.view, on_disk, head, self.at)? {
+                if let Some(found) = resolve_on_disk(&self.view, on_disk, head, self.at)? {
                     each(found)?;
                 }
-                row = next(&mut disk)?;
+                row = next_head(&mut disk)?;
             }
             if row.take_if(|(on_disk, _)| *on_disk == key).is_some() {
-                row = next(&mut disk)?;
+                row = next_head(&mut disk)?;
             }
-            let record = match seen {
+            let record = match entry {
                 OverlayEntry::Record(record) => Some(record),
-                OverlayEntry::Before(place) => walk(&self.view, place, self.at)?,
+                OverlayEntry::Before(change_id) => version_at(&self.view, change_id, self.at)?,
                 OverlayEntry::Absent => None,
             };
             if let Some(record) = record.filter(|record| record.head.is_live()) {
@@ -204,10 +204,10 @@ impl Scan {
             }
         }
         while let Some((on_disk, head)) = row {
-            if let Some(found) = on_file(&self.view, on_disk, head, self.at)? {
+            if let Some(found) = resolve_on_disk(&self.view, on_disk, head, self.at)? {
                 each(found)?;
             }
-            row = next(&mut disk)?;
+            row = next_head(&mut disk)?;
         }
         Ok(())
     }
@@ -224,50 +224,53 @@ impl ScannedKey {
         if let Some(record) = &self.record {
             return Ok(record.kv(keys_only));
         }
-        let Head { place, create_revision, version, lease } = self.head;
+        let Head { change_id, create_revision, version, lease } = self.head;
         if keys_only {
             let (key, value) = (self.key.clone(), Bytes::new());
             return Ok(KeyValue {
                 key,
                 value,
                 create_revision,
-                mod_revision: place.revision,
+                mod_revision: change_id.revision,
                 version,
                 lease,
             });
         }
-        match view.record(place)? {
+        match view.record(change_id)? {
             Some(record) => Ok(record.kv(false)),
-            None => Err(Fault::corrupted(format!("no record of revision {}.{}", place.revision, place.sub))),
+            None => Err(Fault::corrupted(format!(
+                "no record of revision {}.{}",
+                change_id.revision, change_id.sub
+            ))),
         }
     }
 }
 
-fn next(disk: &mut Heads) -> Result<Option<(Bytes, Head)>, Fault> {
+fn next_head(disk: &mut Heads) -> Result<Option<(Bytes, Head)>, Fault> {
     let Some(row) = disk.next() else { return Ok(None) };
     let (key, head) = row?;
     Ok(Some((Bytes::copy_from_slice(key.value()), Head::decode(head.value())?)))
 }
 
 /// A key of the file as of a revision, if it was there.
-fn on_file(view: &View, key: Bytes, head: Head, at: i64) -> Result<Option<ScannedKey>, Fault> {
-    if head.place.revision <= at {
+fn resolve_on_disk(view: &View, key: Bytes, head: Head, at: i64) -> Result<Option<ScannedKey>, Fault> {
+    if head.change_id.revision <= at {
         return Ok(head.is_live().then_some(ScannedKey { key, head, record: None }));
     }
-    let record = walk(view, head.place, at)?.filter(|record| record.head.is_live());
+    let record = version_at(view, head.change_id, at)?.filter(|record| record.head.is_live());
     Ok(record.map(|record| ScannedKey { key, head: record.head, record: Some(record) }))
 }
 
 /// Follows a key's changes back, from a place in the file to what a read at `at` sees.
-fn walk(view: &View, from: ChangeId, at: i64) -> Result<Option<Arc<Record>>, Fault> {
-    let mut place = from;
+fn version_at(view: &View, from: ChangeId, at: i64) -> Result<Option<Arc<Record>>, Fault> {
+    let mut change_id = from;
     loop {
-        let Some(record) = view.record(place)? else { return Ok(None) };
-        if record.head.place.revision <= at {
+        let Some(record) = view.record(change_id)? else { return Ok(None) };
+        if record.head.change_id.revision <= at {
             return Ok(Some(Arc::new(record)));
         }
         match record.prev {
-            Some(prev) => place = prev,
+            Some(prev) => change_id = prev,
             None => return Ok(None),
         }
     }

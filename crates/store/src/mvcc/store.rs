@@ -66,7 +66,7 @@ pub(crate) struct Store {
     lessor: Arc<Lessor>,
     /// Last log id that is in the file for good.
     durable: watch::Sender<Option<LogId>>,
-    flush: Mutex<Flush>,
+    flush: Mutex<FlushState>,
     wake: Condvar,
     /// Told when a memtable reached the file.
     flushed: Notify,
@@ -75,8 +75,8 @@ pub(crate) struct Store {
     /// Flushes wait for a defragmentation.
     defragmenting: AtomicBool,
     /// A read failed: the file has to be opened again.
-    broken: AtomicBool,
-    how: Flushing,
+    needs_reopen: AtomicBool,
+    flush_mode: FlushMode,
     /// Which of the states that arrived began last.
     incoming: Arc<Mutex<u64>>,
     disk_health: DiskHealth,
@@ -84,7 +84,7 @@ pub(crate) struct Store {
 
 /// How memtables come to the file.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Flushing {
+pub(crate) struct FlushMode {
     /// By whoever applies, not by a thread.
     pub(crate) inline: bool,
     /// What is in memory may be lost when the store is closed.
@@ -93,7 +93,7 @@ pub(crate) struct Flushing {
 
 /// What the flushing thread waits for.
 #[derive(Default)]
-struct Flush {
+struct FlushState {
     dirty_since: Option<Instant>,
     urgent: bool,
     close: bool,
@@ -116,7 +116,7 @@ impl Store {
     pub(crate) fn new(
         disk: Disk,
         lessor: Arc<Lessor>,
-        how: Flushing,
+        flush_mode: FlushMode,
         disk_health: DiskHealth,
     ) -> Result<Arc<Self>, Fault> {
         let state = State::new(disk.view()?)?;
@@ -130,14 +130,14 @@ impl Store {
             wake: Condvar::new(),
             flushed: Notify::new(),
             flushing: Mutex::new(()),
-            how,
+            flush_mode,
             incoming: Arc::default(),
             defragmenting: AtomicBool::new(false),
-            broken: AtomicBool::new(false),
+            needs_reopen: AtomicBool::new(false),
             disk_health,
         });
-        if !how.inline {
-            store.disk.be_patient(&store.disk_health);
+        if !flush_mode.inline {
+            store.disk.enable_retries(&store.disk_health);
             let this = store.clone();
             let thread = thread::Builder::new().name("store-flush".into()).spawn(move || this.flush_loop());
             store.flush.lock().thread = Some(thread.map_err(redb::StorageError::Io)?);
@@ -156,11 +156,11 @@ impl Store {
 
     /// Whether flushes happen in the caller.
     pub(crate) fn is_inline(&self) -> bool {
-        self.how.inline
+        self.flush_mode.inline
     }
 
     /// Whether the file takes no writes for now.
-    pub(crate) fn has_trouble(&self) -> bool {
+    pub(crate) fn has_disk_error(&self) -> bool {
         self.disk_health.has_error(DiskFile::State)
     }
 
@@ -196,12 +196,12 @@ impl Store {
     /// Lets the lessor begin with all leases.
     pub(crate) fn promote_lessor(&self) {
         let state = self.state.read();
-        self.lessor.promote(state.leases.iter().map(|(id, lease)| (*id, lease.terms)));
+        self.lessor.promote(state.leases.iter().map(|(id, lease)| (*id, lease.ttl)));
     }
 
     /// Seconds noted at a lease's last checkpoint; 0 when there was none.
     pub(crate) fn lease_checkpoint(&self, id: i64) -> i64 {
-        self.state.read().leases.get(&id).map_or(0, |lease| lease.terms.remaining_s)
+        self.state.read().leases.get(&id).map_or(0, |lease| lease.ttl.remaining_s)
     }
 
     /// A lease's granted time to live and, if asked for, the keys attached to it.
@@ -209,7 +209,7 @@ impl Store {
         let state = self.state.read();
         let lease = state.leases.get(&id)?;
         let keys = if keys { lease.keys.iter().cloned().collect() } else { Vec::new() };
-        Some((lease.terms.ttl_s, keys))
+        Some((lease.ttl.ttl_s, keys))
     }
 
     /// The newest revision.
@@ -223,13 +223,13 @@ impl Store {
     }
 
     /// Looks at the state; nothing is applied meanwhile, so not for long.
-    pub(crate) fn read_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.state.read())
+    pub(crate) fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.state.read())
     }
 
     /// All leases with the time to live that was granted.
-    pub(crate) fn lease_terms(&self) -> Vec<(i64, i64)> {
-        self.state.read().leases.iter().map(|(id, lease)| (*id, lease.terms.ttl_s)).collect()
+    pub(crate) fn lease_ttls(&self) -> Vec<(i64, i64)> {
+        self.state.read().leases.iter().map(|(id, lease)| (*id, lease.ttl.ttl_s)).collect()
     }
 
     /// Ids of all leases.
@@ -241,23 +241,23 @@ impl Store {
     pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let (scan, revision) = {
             let state = self.state.read();
-            let at = state.read_at(request.revision)?;
+            let at = state.resolve_revision(request.revision)?;
             (state.scan(&request.range, at), state.meta.revision)
         };
-        scan.answer(request, revision).map_err(|fault| self.read_failed(fault))
+        scan.into_response(request, revision).map_err(|fault| self.read_failed(fault))
     }
 
     /// Runs a transaction that changes nothing.
     pub(crate) fn read_txn(&self, txn: &TxnRequest) -> Result<TxnResponse, Error> {
         let begun = apply::read_txn(&self.state.read(), txn);
         let begun = begun.map_err(|fault| self.read_failed(fault))??;
-        begun.answer().map_err(|fault| self.read_failed(fault))
+        begun.execute().map_err(|fault| self.read_failed(fault))
     }
 
     /// What a request is told about a file that cannot be read. Since the file refuses
     /// everything from then on, it is opened again.
     fn read_failed(&self, fault: Fault) -> Error {
-        if fault.is_io() && !self.broken.swap(true, Ordering::AcqRel) && !self.how.inline {
+        if fault.is_io() && !self.needs_reopen.swap(true, Ordering::AcqRel) && !self.flush_mode.inline {
             let mut flush = self.flush.lock();
             flush.dirty_since.get_or_insert_with(Instant::now);
             flush.urgent = true;
@@ -283,28 +283,28 @@ impl Store {
     }
 
     /// Applies entries in order, tells watchers, then answers whoever waits.
-    pub(crate) fn apply(&self, work: Vec<ApplyRequest>) -> Result<(), Fault> {
-        if let Some(why) = &self.flush.lock().failed {
-            return Err(redb::StorageError::Io(io::Error::other(why.clone())).into());
+    pub(crate) fn apply(&self, requests: Vec<ApplyRequest>) -> Result<(), Fault> {
+        if let Some(reason) = &self.flush.lock().failed {
+            return Err(redb::StorageError::Io(io::Error::other(reason.clone())).into());
         }
         let mut done: Vec<(Option<ApplyResponder<TypeConfig>>, Reply, Effects)> =
-            Vec::with_capacity(work.len());
+            Vec::with_capacity(requests.len());
         let urgent = {
             let mut state = self.state.write();
-            state.check_whole()?;
-            for (entry, responder) in work {
+            state.check_poisoned()?;
+            for (entry, responder) in requests {
                 let applied = apply_entry(&mut state, entry);
-                state.is_torn = applied.is_err();
+                state.is_poisoned = applied.is_err();
                 let (reply, effects) = applied?;
                 done.push((responder, reply, effects));
             }
-            let full = if self.how.ephemeral { FLUSH_BYTES_EPHEMERAL } else { FLUSH_BYTES };
+            let full = if self.flush_mode.ephemeral { FLUSH_BYTES_EPHEMERAL } else { FLUSH_BYTES };
             state.active.log().len() >= FLUSH_RECORDS || state.active.bytes() >= full
         };
-        self.dirty(urgent)?;
+        self.mark_dirty(urgent)?;
         for (responder, reply, effects) in done {
             self.lessor.apply(&effects.leases);
-            self.hub.publish(&effects.changes, |record| self.replaced(record));
+            self.hub.publish(&effects.changes, |record| self.prev_kv(record));
             if let Some(responder) = responder {
                 responder.send(reply);
             }
@@ -313,7 +313,7 @@ impl Store {
     }
 
     /// What a change replaced, if it is still known.
-    fn replaced(&self, record: &Record) -> Option<KeyValue> {
+    fn prev_kv(&self, record: &Record) -> Option<KeyValue> {
         let old = self.state.read().record(record.prev?);
         let old = old.map_err(|fault| self.read_failed(fault));
         let old =
@@ -325,45 +325,45 @@ impl Store {
     pub(crate) fn history(&self, range: &KeyRange, from: i64, prev_kv: bool) -> Result<History, Error> {
         let (view, newest, recent) = {
             let state = self.state.read();
-            state.check_whole().map_err(io_error)?;
+            state.check_poisoned().map_err(io_error)?;
             if from < state.meta.compact_revision {
                 return Err(Error::Compacted { compact_revision: state.meta.compact_revision });
             }
-            let on_file = from <= state.view.meta.revision;
-            let recent = (!on_file).then(|| state.recent(from));
+            let on_disk = from <= state.view.meta.revision;
+            let recent = (!on_disk).then(|| state.recent(from));
             (state.view.clone(), state.meta.revision, recent)
         };
-        let step = match recent {
-            Some(records) => Step { records, next: newest + 1, is_complete: true },
-            None => from_file(&view, from, newest).map_err(|fault| self.read_failed(fault))?,
+        let batch = match recent {
+            Some(records) => HistoryBatch { records, next: newest + 1, is_complete: true },
+            None => read_history(&view, from, newest).map_err(|fault| self.read_failed(fault))?,
         };
         let mut messages: Vec<WatchMessage> = Vec::new();
-        for record in step.records.iter().filter(|record| range.contains(&record.key)) {
-            let at = record.head.place.revision;
-            let event = record.event(if prev_kv { self.replaced(record) } else { None });
+        for record in batch.records.iter().filter(|record| range.contains(&record.key)) {
+            let at = record.head.change_id.revision;
+            let event = record.event(if prev_kv { self.prev_kv(record) } else { None });
             match messages.last_mut() {
                 Some(WatchMessage::Events { revision, events }) if *revision == at => events.push(event),
                 _ => messages.push(WatchMessage::Events { revision: at, events: vec![event] }),
             }
         }
-        Ok(History { messages, next: step.next, is_complete: step.is_complete })
+        Ok(History { messages, next: batch.next, is_complete: batch.is_complete })
     }
 
     /// Begins to receive another member's state.
-    pub(crate) fn receive(&self) -> Result<Incoming, Fault> {
+    pub(crate) fn receive_snapshot(&self) -> Result<Incoming, Fault> {
         let begun = Incoming::begin(&self.disk, &self.incoming);
         if begun.as_ref().is_err_and(Fault::is_io) {
             // The sender tries again; then the file shall be usable.
             let _flushing = self.flushing.lock();
-            self.mend()?;
+            self.reopen()?;
         }
         begun
     }
 
     /// After a failure: opens the file again, as of its last commit, which is all that reads
     /// need together with the memtables.
-    fn mend(&self) -> Result<(), Fault> {
-        self.broken.store(false, Ordering::Release);
+    fn reopen(&self) -> Result<(), Fault> {
+        self.needs_reopen.store(false, Ordering::Release);
         self.disk.reopen()?;
         let view = self.disk.view()?;
         self.state.write().view = view;
@@ -376,7 +376,7 @@ impl Store {
         let incoming = match image {
             Image::Received(incoming) => incoming.clone(),
             Image::View { view, .. } => {
-                let incoming = self.receive()?;
+                let incoming = self.receive_snapshot()?;
                 let mut cursor = Cursor::default();
                 while let Some(rows) = view.next_rows(&mut cursor)? {
                     incoming.write(vec![rows.into()])?;
@@ -395,9 +395,9 @@ impl Store {
     }
 
     /// Notes that there is something to flush.
-    fn dirty(&self, urgent: bool) -> Result<(), Fault> {
+    fn mark_dirty(&self, urgent: bool) -> Result<(), Fault> {
         let mut flush = self.flush.lock();
-        if self.how.inline {
+        if self.flush_mode.inline {
             drop(flush);
             return match self.flush_all_if(urgent) {
                 // It is tried again until it succeeds; see `leader_tasks::flush`.
@@ -453,13 +453,13 @@ impl Store {
     /// Writes what is in memory, and does what is left of a compaction.
     pub(crate) fn flush_all(&self) -> Result<(), Fault> {
         let _flushing = self.flushing.lock();
-        if self.broken.load(Ordering::Acquire) {
-            self.mend()?;
+        if self.needs_reopen.load(Ordering::Acquire) {
+            self.reopen()?;
         }
         loop {
             let (memtable, meta, is_left_over) = {
                 let mut state = self.state.write();
-                state.check_whole()?;
+                state.check_poisoned()?;
                 // What could not be written the last time comes first.
                 let left_over = state.frozen.clone().zip(state.frozen_meta.clone());
                 let compacted = state.meta.compacted >= state.meta.compact_revision;
@@ -489,19 +489,19 @@ impl Store {
 
     /// Writes a memtable. Writing it twice is as good as once.
     fn persist(&self, memtable: &Memtable, meta: &Meta) -> Result<Meta, Fault> {
-        if self.how.inline {
-            return self.disk_health.attempt(
+        if self.flush_mode.inline {
+            return self.disk_health.try_once(
                 DiskFile::State,
                 || self.write(memtable, meta.clone()),
-                || self.mend(),
+                || self.reopen(),
             );
         }
         for _ in 1..WRITE_ATTEMPTS {
             match self.write(memtable, meta.clone()) {
                 // The disk is waited for where it is written, so somebody failed to read it.
-                Err(fault) if fault.is_io() && !self.disk_health.is_giving_up() => {
+                Err(fault) if fault.is_io() && !self.disk_health.is_shutting_down() => {
                     tracing::error!(%fault, "{STATE_FILE} is opened again");
-                    self.mend()?;
+                    self.reopen()?;
                 }
                 done => return done,
             }
@@ -556,7 +556,7 @@ impl Store {
         {
             tracing::error!("the flushing thread panicked");
         }
-        let flushed = if self.how.ephemeral { Ok(()) } else { self.flush_all() };
+        let flushed = if self.flush_mode.ephemeral { Ok(()) } else { self.flush_all() };
         self.disk.close();
         flushed
     }
@@ -576,27 +576,28 @@ fn apply_entry(state: &mut State, entry: Entry) -> Result<(Reply, Effects), Faul
     Ok(done)
 }
 
-struct Step {
+struct HistoryBatch {
     records: Vec<Arc<Record>>,
     next: i64,
     is_complete: bool,
 }
 
 /// Changes from `from` on that are in the file, as far as one step goes.
-fn from_file(view: &View, from: i64, newest: i64) -> Result<Step, Fault> {
+fn read_history(view: &View, from: i64, newest: i64) -> Result<HistoryBatch, Fault> {
     let mut records: Vec<Arc<Record>> = Vec::new();
     let mut bytes = 0;
     for record in view.changes(from)? {
         let record = record?;
-        let is_new = records.last().is_some_and(|last| last.head.place.revision < record.head.place.revision);
+        let is_new =
+            records.last().is_some_and(|last| last.head.change_id.revision < record.head.change_id.revision);
         if is_new && (records.len() >= HISTORY_RECORDS_MAX || bytes >= HISTORY_BYTES_MAX) {
-            return Ok(Step { next: record.head.place.revision, records, is_complete: false });
+            return Ok(HistoryBatch { next: record.head.change_id.revision, records, is_complete: false });
         }
         bytes += record.bytes();
         records.push(Arc::new(record));
     }
     let next = view.meta.revision + 1;
-    Ok(Step { records, next, is_complete: next > newest })
+    Ok(HistoryBatch { records, next, is_complete: next > newest })
 }
 
 /// What a request is told about a file that cannot be read.

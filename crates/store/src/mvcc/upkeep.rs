@@ -15,7 +15,7 @@ use super::{
     disk::{Disk, Meta},
     memtable::Memtable,
     record::{ChangeId, Head, Record},
-    store::{Flushing, Store},
+    store::{FlushMode, Store},
 };
 use crate::{
     clock::ManualClock,
@@ -32,7 +32,7 @@ use crate::{
 fn open(dir: Option<&Path>) -> Arc<Store> {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
     let source = dir.map_or_else(Source::memory, |dir| Source::File(dir.join(STATE_FILE)));
-    let flushing = Flushing { inline: dir.is_none(), ephemeral: dir.is_none() };
+    let flushing = FlushMode { inline: dir.is_none(), ephemeral: dir.is_none() };
     Store::new(Disk::open(source, 1 << 20).unwrap(), lessor, flushing, DiskHealth::default()).unwrap()
 }
 
@@ -95,9 +95,9 @@ fn changes(revisions: RangeInclusive<i64>) -> Memtable {
         let is_live = revision % 5 != 0;
         let key = if is_live { format!("/{}", revision % 4) } else { format!("/gone/{revision}") };
         let value = if is_live { vec![7_u8; revision as usize * 100] } else { Vec::new() };
-        let place = ChangeId { revision, sub: 0 };
-        let head = Head { place, create_revision: revision, version: is_live.into(), lease: 0 };
-        let prev = memtable.newest(key.as_bytes()).map(|record| record.head.place);
+        let change_id = ChangeId { revision, sub: 0 };
+        let head = Head { change_id, create_revision: revision, version: is_live.into(), lease: 0 };
+        let prev = memtable.newest(key.as_bytes()).map(|record| record.head.change_id);
         memtable.push(Arc::new(Record { head, key: key.into(), value: value.into(), prev }));
     }
     memtable

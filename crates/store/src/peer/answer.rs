@@ -52,8 +52,8 @@ const BAD_TRANSFEREE: u64 = COMPACTED + 2;
 const TEXT: u64 = COMPACTED + 3;
 
 pub(crate) fn put_error(out: &mut Vec<u8>, error: &Error) {
-    if let Some(place) = PLAIN.iter().position(|plain| plain == error) {
-        return put_varint(out, place as u64);
+    if let Some(index) = PLAIN.iter().position(|plain| plain == error) {
+        return put_varint(out, index as u64);
     }
     match error {
         Error::Compacted { compact_revision } => {
@@ -76,7 +76,7 @@ pub(crate) fn put_error(out: &mut Vec<u8>, error: &Error) {
     }
 }
 
-pub(crate) fn error(reader: &mut Reader) -> Result<Error, DecodeError> {
+pub(crate) fn decode_error(reader: &mut Reader) -> Result<Error, DecodeError> {
     let code = reader.varint()?;
     let plain = usize::try_from(code).ok().and_then(|code| PLAIN.get(code));
     Ok(match (code, plain) {
@@ -102,13 +102,13 @@ pub(crate) fn put_result<T>(out: &mut Vec<u8>, result: &Result<T, Error>, put: i
     }
 }
 
-pub(crate) fn result<T>(
+pub(crate) fn decode_result<T>(
     reader: &mut Reader,
     value: impl Fn(&mut Reader) -> Result<T, DecodeError>,
 ) -> Result<Result<T, Error>, DecodeError> {
     Ok(match reader.u8()? {
         0 => Ok(value(reader)?),
-        1 => Err(error(reader)?),
+        1 => Err(decode_error(reader)?),
         _ => return Err(reader.error("neither a value nor an error")),
     })
 }
@@ -118,7 +118,7 @@ pub(crate) fn put_lease(out: &mut Vec<u8>, lease: &Lease) {
     put_i64(out, lease.ttl_s);
 }
 
-pub(crate) fn lease(reader: &mut Reader) -> Result<Lease, DecodeError> {
+pub(crate) fn decode_lease(reader: &mut Reader) -> Result<Lease, DecodeError> {
     Ok(Lease { id: reader.i64()?, ttl_s: reader.i64()? })
 }
 
@@ -139,11 +139,11 @@ pub(crate) fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
     }
 }
 
-pub(crate) fn reply(reader: &mut Reader) -> Result<Reply, DecodeError> {
+pub(crate) fn decode_reply(reader: &mut Reader) -> Result<Reply, DecodeError> {
     Ok(match reader.u8()? {
-        0 => Reply::Txn(result(reader, |reader| txn(reader, crate::kv::TXN_OPS_MAX))?),
-        1 => Reply::Lease(result(reader, lease)?),
-        2 => Reply::Done(result(reader, |_| Ok(()))?),
+        0 => Reply::Txn(decode_result(reader, |reader| decode_txn(reader, crate::kv::TXN_OPS_MAX))?),
+        1 => Reply::Lease(decode_result(reader, decode_lease)?),
+        2 => Reply::Done(decode_result(reader, |_| Ok(()))?),
         _ => return Err(reader.error("unknown reply")),
     })
 }
@@ -178,7 +178,7 @@ fn put_txn(out: &mut Vec<u8>, txn: &TxnResponse) {
     }
 }
 
-fn txn(reader: &mut Reader, depth: usize) -> Result<TxnResponse, DecodeError> {
+fn decode_txn(reader: &mut Reader, depth: usize) -> Result<TxnResponse, DecodeError> {
     let depth = depth.checked_sub(1).ok_or_else(|| reader.error("nested too deeply"))?;
     let (revision, succeeded) = (reader.i64()?, reader.bool()?);
     let count = reader.count()?;
@@ -187,11 +187,11 @@ fn txn(reader: &mut Reader, depth: usize) -> Result<TxnResponse, DecodeError> {
         responses.push(match reader.u8()? {
             0 => {
                 let (revision, count, more) = (reader.i64()?, reader.i64()?, reader.bool()?);
-                OpResponse::Range(RangeResponse { revision, kvs: kvs(reader)?, more, count })
+                OpResponse::Range(RangeResponse { revision, kvs: decode_kvs(reader)?, more, count })
             }
-            1 => OpResponse::Put(kvs(reader)?.pop()),
-            2 => OpResponse::Delete(reader.i64()?, kvs(reader)?),
-            3 => OpResponse::Txn(txn(reader, depth)?),
+            1 => OpResponse::Put(decode_kvs(reader)?.pop()),
+            2 => OpResponse::Delete(reader.i64()?, decode_kvs(reader)?),
+            3 => OpResponse::Txn(decode_txn(reader, depth)?),
             _ => return Err(reader.error("unknown response")),
         });
     }
@@ -209,7 +209,7 @@ fn put_kvs(out: &mut Vec<u8>, kvs: &[KeyValue]) {
     }
 }
 
-fn kvs(reader: &mut Reader) -> Result<Vec<KeyValue>, DecodeError> {
+fn decode_kvs(reader: &mut Reader) -> Result<Vec<KeyValue>, DecodeError> {
     let count = reader.count()?;
     let mut kvs = Vec::new();
     for _ in 0..count {
@@ -229,8 +229,8 @@ mod tests {
         let mut out = Vec::new();
         put_reply(&mut out, sent);
         let mut reader = Reader::new("reply", out.into());
-        assert_eq!(format!("{:?}", reply(&mut reader).unwrap()), format!("{sent:?}"));
-        reader.end().unwrap();
+        assert_eq!(format!("{:?}", decode_reply(&mut reader).unwrap()), format!("{sent:?}"));
+        reader.expect_end().unwrap();
     }
 
     #[test]

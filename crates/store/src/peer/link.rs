@@ -39,7 +39,7 @@ pub(crate) enum CallError {
 }
 
 enum Outcome {
-    Answer(Bytes),
+    Response(Bytes),
     Unprocessed,
 }
 
@@ -53,36 +53,32 @@ pub(crate) struct Link {
 
 struct Shared {
     next_id: AtomicU64,
-    waiting: Mutex<Waiting>,
+    pending: Mutex<Pending>,
     closed: CancellationToken,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Pending {
     requests: BTreeMap<u64, oneshot::Sender<Outcome>>,
     streams: BTreeMap<u64, mpsc::Sender<Bytes>>,
     /// Since when the other end owes an answer and has said nothing.
-    owed_since: Option<Instant>,
+    awaiting_since: Option<Instant>,
     ended: bool,
 }
 
 impl Link {
     /// Begins to use a connection whose hellos were said.
-    pub(super) fn start(
-        reading: FrameReader,
-        writing: FrameWriter,
-        closing: &CancellationToken,
-    ) -> Arc<Self> {
+    pub(super) fn start(reader: FrameReader, writer: FrameWriter, closing: &CancellationToken) -> Arc<Self> {
         let (out, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
         let closed = closing.child_token();
-        let shared = Arc::new(Shared { next_id: AtomicU64::new(1), waiting: Mutex::default(), closed });
+        let shared = Arc::new(Shared { next_id: AtomicU64::new(1), pending: Mutex::default(), closed });
         let link = Self {
             out: out.clone(),
             shared: shared.clone(),
             budget: Semaphore::new(REQUEST_BYTES_IN_FLIGHT_MAX),
         };
-        tokio::spawn(write(writing, queue, shared.closed.clone()));
-        tokio::spawn(read(reading, out, shared));
+        tokio::spawn(write_loop(writer, queue, shared.closed.clone()));
+        tokio::spawn(read_loop(reader, out, shared));
         Arc::new(link)
     }
 
@@ -97,34 +93,34 @@ impl Link {
         payload: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let asked = async {
+        let exchange = async {
             // What keeps a cluster together must not wait behind what clients want.
             let cost =
                 if kind >= wire::CALL { payload.len().min(REQUEST_BYTES_IN_FLIGHT_MAX) as u32 } else { 0 };
-            let Ok(_budget) = self.budget.acquire_many(cost).await else { return Err(lost()) };
-            let (id, answer) = self.register()?;
-            let _forget = Forget { shared: &self.shared, id };
+            let Ok(_budget) = self.budget.acquire_many(cost).await else { return Err(closed_error()) };
+            let (id, response) = self.register()?;
+            let _guard = RequestGuard { shared: &self.shared, id };
             if self.out.send(Message::new(kind, id, payload)).await.is_err() {
-                return Err(lost());
+                return Err(closed_error());
             }
-            self.shared.owe();
-            match answer.await {
-                Ok(Outcome::Answer(bytes)) => Ok(bytes),
+            self.shared.expect_response();
+            match response.await {
+                Ok(Outcome::Response(bytes)) => Ok(bytes),
                 Ok(Outcome::Unprocessed) => Err(CallError::NotSent("the member is leaving".into())),
                 Err(_) => Err(CallError::Lost),
             }
         };
-        tokio::time::timeout(timeout, asked).await.unwrap_or(Err(CallError::Timeout))
+        tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(CallError::Timeout))
     }
 
     fn register(&self) -> Result<(u64, oneshot::Receiver<Outcome>), CallError> {
         let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        let mut waiting = self.shared.waiting.lock();
-        if waiting.ended {
-            return Err(lost());
+        let mut pending = self.shared.pending.lock();
+        if pending.ended {
+            return Err(closed_error());
         }
-        waiting.requests.insert(id, sender);
+        pending.requests.insert(id, sender);
         Ok((id, receiver))
     }
 
@@ -132,13 +128,13 @@ impl Link {
     pub(crate) fn stream(&self) -> Result<AppendStream, CallError> {
         let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
         // There are at most as many answers as appends in flight.
-        let (sender, answers) = mpsc::channel(APPENDS_IN_FLIGHT_MAX + 1);
-        let mut waiting = self.shared.waiting.lock();
-        if waiting.ended {
-            return Err(lost());
+        let (sender, responses) = mpsc::channel(APPENDS_IN_FLIGHT_MAX + 1);
+        let mut pending = self.shared.pending.lock();
+        if pending.ended {
+            return Err(closed_error());
         }
-        waiting.streams.insert(id, sender);
-        Ok(AppendStream { id, out: self.out.clone(), shared: self.shared.clone(), answers })
+        pending.streams.insert(id, sender);
+        Ok(AppendStream { id, out: self.out.clone(), shared: self.shared.clone(), responses })
     }
 }
 
@@ -148,19 +144,19 @@ impl Drop for Link {
     }
 }
 
-fn lost() -> CallError {
+fn closed_error() -> CallError {
     CallError::NotSent("the connection is closed".into())
 }
 
 /// Forgets a request that nobody waits for any more.
-struct Forget<'a> {
+struct RequestGuard<'a> {
     shared: &'a Shared,
     id: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
-        self.shared.waiting.lock().requests.remove(&self.id);
+        self.shared.pending.lock().requests.remove(&self.id);
     }
 }
 
@@ -169,7 +165,7 @@ pub(crate) struct AppendStream {
     id: u64,
     out: mpsc::Sender<Message>,
     shared: Arc<Shared>,
-    answers: mpsc::Receiver<Bytes>,
+    responses: mpsc::Receiver<Bytes>,
 }
 
 /// The half of a stream that sends.
@@ -185,8 +181,8 @@ impl AppendStream {
     }
 
     /// The next answer; `None` when the connection or the other end's stream is gone.
-    pub(crate) async fn answer(&mut self) -> Option<Bytes> {
-        self.answers.recv().await
+    pub(crate) async fn recv(&mut self) -> Option<Bytes> {
+        self.responses.recv().await
     }
 }
 
@@ -194,72 +190,72 @@ impl AppendSender {
     pub(crate) async fn send(&self, payload: Vec<u8>) -> Result<(), CallError> {
         let message = Message::new(wire::STREAM_APPEND, self.id, payload);
         self.out.send(message).await.map_err(|_| CallError::Lost)?;
-        self.shared.owe();
+        self.shared.expect_response();
         Ok(())
     }
 }
 
 impl Drop for AppendStream {
     fn drop(&mut self) {
-        self.shared.waiting.lock().streams.remove(&self.id);
+        self.shared.pending.lock().streams.remove(&self.id);
         // When the queue is full the connection is in trouble, and ends its streams with it.
         let _ = self.out.try_send(Message::new(wire::STREAM_END, self.id, Bytes::new()));
     }
 }
 
 impl Shared {
-    fn owe(&self) {
-        self.waiting.lock().owed_since.get_or_insert_with(Instant::now);
+    fn expect_response(&self) {
+        self.pending.lock().awaiting_since.get_or_insert_with(Instant::now);
     }
 
-    fn take(&self, message: Message) {
-        let mut waiting = self.waiting.lock();
-        waiting.owed_since = None;
+    fn dispatch(&self, message: Message) {
+        let mut pending = self.pending.lock();
+        pending.awaiting_since = None;
         match message.kind {
-            wire::ANSWER => {
-                if let Some(sender) = waiting.requests.remove(&message.id) {
+            wire::RESPONSE => {
+                if let Some(sender) = pending.requests.remove(&message.id) {
                     // Whoever asked may be gone.
-                    let _ = sender.send(Outcome::Answer(message.payload));
+                    let _ = sender.send(Outcome::Response(message.payload));
                 }
-                if !waiting.requests.is_empty() {
-                    waiting.owed_since = Some(Instant::now());
+                if !pending.requests.is_empty() {
+                    pending.awaiting_since = Some(Instant::now());
                 }
             }
-            wire::STREAM_ANSWER => {
-                if let Some(sender) = waiting.streams.get(&message.id)
+            wire::STREAM_RESPONSE => {
+                if let Some(sender) = pending.streams.get(&message.id)
                     && sender.try_send(message.payload).is_err()
                 {
-                    waiting.streams.remove(&message.id);
+                    pending.streams.remove(&message.id);
                 }
             }
-            wire::STREAM_END => drop(waiting.streams.remove(&message.id)),
+            wire::STREAM_END => drop(pending.streams.remove(&message.id)),
             _ => {}
         }
     }
 
     /// Ends everything that waits; `unprocessed` if it is known not to have been looked at.
-    fn end(&self, unprocessed: bool) {
-        let mut waiting = self.waiting.lock();
-        waiting.ended = true;
-        for (_, sender) in std::mem::take(&mut waiting.requests) {
+    fn close(&self, unprocessed: bool) {
+        let mut pending = self.pending.lock();
+        pending.ended = true;
+        for (_, sender) in std::mem::take(&mut pending.requests) {
             if unprocessed {
                 let _ = sender.send(Outcome::Unprocessed);
             }
         }
-        waiting.streams.clear();
-        drop(waiting);
+        pending.streams.clear();
+        drop(pending);
         self.closed.cancel();
     }
 }
 
-async fn write(mut writing: FrameWriter, mut queue: mpsc::Receiver<Message>, closed: CancellationToken) {
+async fn write_loop(mut writer: FrameWriter, mut queue: mpsc::Receiver<Message>, closed: CancellationToken) {
     let work = async {
         while let Some(message) = queue.recv().await {
-            writing.feed(&message).await?;
+            writer.feed(&message).await?;
             while let Ok(message) = queue.try_recv() {
-                writing.feed(&message).await?;
+                writer.feed(&message).await?;
             }
-            writing.flush().await?;
+            writer.flush().await?;
         }
         Ok::<(), std::io::Error>(())
     };
@@ -273,23 +269,23 @@ async fn write(mut writing: FrameWriter, mut queue: mpsc::Receiver<Message>, clo
     closed.cancel();
 }
 
-async fn read(mut reading: FrameReader, out: mpsc::Sender<Message>, shared: Arc<Shared>) {
-    let mut heard = Instant::now();
-    let mut check = heard + SILENCE_MAX / 2;
+async fn read_loop(mut reader: FrameReader, out: mpsc::Sender<Message>, shared: Arc<Shared>) {
+    let mut last_received = Instant::now();
+    let mut check = last_received + SILENCE_MAX / 2;
     let unprocessed = loop {
         let message = tokio::select! {
             biased;
             () = shared.closed.cancelled() => break false,
-            message = reading.next() => message,
+            message = reader.next() => message,
             () = sleep_until(check) => {
                 check = Instant::now() + SILENCE_MAX / 2;
-                let owed_since = shared.waiting.lock().owed_since;
-                if owed_since.is_some_and(|since| since.elapsed() > SILENCE_MAX) {
+                let awaiting_since = shared.pending.lock().awaiting_since;
+                if awaiting_since.is_some_and(|since| since.elapsed() > SILENCE_MAX) {
                     tracing::debug!("a member does not answer; its connection is given up");
                     break false;
                 }
-                if heard.elapsed() > PING_AFTER && out.try_send(Message::new(wire::PING, 0, Bytes::new())).is_ok() {
-                    shared.owe();
+                if last_received.elapsed() > PING_AFTER && out.try_send(Message::new(wire::PING, 0, Bytes::new())).is_ok() {
+                    shared.expect_response();
                 }
                 continue;
             }
@@ -297,8 +293,8 @@ async fn read(mut reading: FrameReader, out: mpsc::Sender<Message>, shared: Arc<
         match message {
             Ok(Some(message)) if message.kind == wire::GOODBYE => break true,
             Ok(Some(message)) => {
-                heard = Instant::now();
-                shared.take(message);
+                last_received = Instant::now();
+                shared.dispatch(message);
             }
             Ok(None) => break false,
             Err(e) => {
@@ -307,5 +303,5 @@ async fn read(mut reading: FrameReader, out: mpsc::Sender<Message>, shared: Arc<
             }
         }
     };
-    shared.end(unprocessed);
+    shared.close(unprocessed);
 }

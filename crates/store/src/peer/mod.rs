@@ -50,12 +50,12 @@ const CONNECTIONS_MAX: usize = 256;
 /// Longest time that connecting and the hello take.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait before dialling again after a failure: at first, and at most.
-const REDIAL_AFTER: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
+const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
 /// How long a connection may owe every answer before it is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How long a connection rests before it is asked whether it is still there.
 const PING_AFTER: Duration = Duration::from_secs(5);
 /// How long a member that dialled may say nothing before it is taken for dead.
-const IDLE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest time that closing a connection waits for what is being worked on.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -65,7 +65,7 @@ pub(crate) struct Connection {
 }
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
-type Appended = Rpc<StreamAppendResult<TypeConfig>>;
+type AppendResult = Rpc<StreamAppendResult<TypeConfig>>;
 
 impl Network {
     fn connection(&self, target: u64, member: &Member, heartbeat: bool) -> Connection {
@@ -88,14 +88,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-fn failed(e: &CallError) -> RPCError<TypeConfig> {
+fn rpc_error(e: &CallError) -> RPCError<TypeConfig> {
     match e {
-        CallError::NotSent(why) => Unreachable::from_string(why).into(),
+        CallError::NotSent(reason) => Unreachable::from_string(reason).into(),
         CallError::Lost | CallError::Timeout => NetworkError::from_string(e).into(),
     }
 }
 
-fn damaged(e: &DecodeError) -> RPCError<TypeConfig> {
+fn decode_error(e: &DecodeError) -> RPCError<TypeConfig> {
     Unreachable::from_string(e).into()
 }
 
@@ -106,18 +106,18 @@ impl Connection {
     }
 
     /// Asks, and takes the answer apart into what it says or why it says nothing.
-    async fn ask(&self, kind: u8, payload: Vec<u8>, timeout: Duration) -> Rpc<Bytes> {
-        let mut answer =
-            self.peers()?.request(self.target, kind, payload, timeout).await.map_err(|e| failed(&e))?;
-        match answer.split_to(answer.len().min(1)).first() {
-            Some(0) => Ok(answer),
+    async fn request(&self, kind: u8, payload: Vec<u8>, timeout: Duration) -> Rpc<Bytes> {
+        let mut response =
+            self.peers()?.request(self.target, kind, payload, timeout).await.map_err(|e| rpc_error(&e))?;
+        match response.split_to(response.len().min(1)).first() {
+            Some(0) => Ok(response),
             _ => Err(Unreachable::from_string(format!("member {} does not serve", self.target)).into()),
         }
     }
 
-    async fn append(&self, rpc: &AppendEntriesRequest<TypeConfig>, timeout: Duration) -> Appended {
-        let answer = self.ask(wire::APPEND, wire::encode_append(rpc), timeout).await?;
-        wire::decode_append_result(answer).map_err(|e| damaged(&e))
+    async fn append(&self, rpc: &AppendEntriesRequest<TypeConfig>, timeout: Duration) -> AppendResult {
+        let response = self.request(wire::APPEND, wire::encode_append(rpc), timeout).await?;
+        wire::decode_append_result(response).map_err(|e| decode_error(&e))
     }
 }
 
@@ -136,7 +136,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &'s mut self,
         mut input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Appended>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, AppendResult>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -148,8 +148,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             }
             // openraft waits between attempts when it is asked what to send, so that comes first.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
-            let link = self.peers()?.link(self.target, Lane::Log).await.map_err(|e| failed(&e))?;
-            let appends = link.stream().map_err(|e| failed(&e))?;
+            let link = self.peers()?.link(self.target, Lane::Log).await.map_err(|e| rpc_error(&e))?;
+            let appends = link.stream().map_err(|e| rpc_error(&e))?;
             let input = stream::once(std::future::ready(first)).chain(input);
             Ok(pipeline(input, appends).boxed())
         })
@@ -160,8 +160,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let answer = self.ask(wire::VOTE, wire::encode_vote_request(&rpc), VOTE_TIMEOUT).await?;
-        wire::decode_vote_response(answer).map_err(|e| damaged(&e))
+        let response = self.request(wire::VOTE, wire::encode_vote_request(&rpc), VOTE_TIMEOUT).await?;
+        wire::decode_vote_response(response).map_err(|e| decode_error(&e))
     }
 
     async fn pre_vote(
@@ -169,8 +169,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        let answer = self.ask(wire::PRE_VOTE, wire::encode_vote_request(&rpc), VOTE_TIMEOUT).await?;
-        wire::decode_vote_response(answer).map_err(|e| damaged(&e))
+        let response = self.request(wire::PRE_VOTE, wire::encode_vote_request(&rpc), VOTE_TIMEOUT).await?;
+        wire::decode_vote_response(response).map_err(|e| decode_error(&e))
     }
 
     async fn full_snapshot(
@@ -203,7 +203,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         let payload = wire::encode_transfer(&request);
-        self.ask(wire::TRANSFER_LEADER, payload, option.hard_ttl()).await?;
+        self.request(wire::TRANSFER_LEADER, payload, option.hard_ttl()).await?;
         Ok(Ok(()))
     }
 
@@ -215,35 +215,35 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 /// Sends appends as they come, without waiting for the answers to those before; yields the
 /// answers, which come in the same order. Ends after the first that is no success, since
 /// what follows it was sent for nothing.
-fn pipeline<S>(mut input: S, stream: AppendStream) -> impl Stream<Item = Appended> + Send
+fn pipeline<S>(mut input: S, stream: AppendStream) -> impl Stream<Item = AppendResult> + Send
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
-    let flight = Arc::new(Flight {
+    let in_flight = Arc::new(InFlight {
         bytes: Arc::new(Semaphore::new(APPEND_BYTES_IN_FLIGHT_MAX)),
         count: Arc::new(Semaphore::new(APPENDS_IN_FLIGHT_MAX)),
         sent: Mutex::default(),
     });
-    let (sender, taking_off) = (stream.sender(), flight.clone());
+    let (sender, pump_in_flight) = (stream.sender(), in_flight.clone());
     let pump: BoxFuture<'static, ()> = Box::pin(async move {
         while let Some(rpc) = input.next().await {
             let payload = wire::encode_append(&rpc);
-            if taking_off.begin(payload.len()).await.is_err() || sender.send(payload).await.is_err() {
+            if pump_in_flight.reserve(payload.len()).await.is_err() || sender.send(payload).await.is_err() {
                 return;
             }
         }
     });
-    let pipeline = Pipeline { stream, flight, pump, pumped: false };
+    let pipeline = Pipeline { stream, in_flight, pump, pump_done: false };
     stream::unfold(Some(pipeline), |pipeline| async move {
         let mut pipeline = pipeline?;
         let appended = pipeline.next().await?;
-        let goes_on = matches!(appended, Ok(Ok(_)));
-        Some((appended, goes_on.then_some(pipeline)))
+        let succeeded = matches!(appended, Ok(Ok(_)));
+        Some((appended, succeeded.then_some(pipeline)))
     })
 }
 
 /// Appends that were sent and are not answered.
-struct Flight {
+struct InFlight {
     bytes: Arc<Semaphore>,
     count: Arc<Semaphore>,
     sent: Mutex<VecDeque<Sent>>,
@@ -255,8 +255,8 @@ struct Sent {
     _count: OwnedSemaphorePermit,
 }
 
-impl Flight {
-    async fn begin(&self, bytes: usize) -> Result<(), AcquireError> {
+impl InFlight {
+    async fn reserve(&self, bytes: usize) -> Result<(), AcquireError> {
         let cost = bytes.clamp(1, APPEND_BYTES_IN_FLIGHT_MAX) as u32;
         let _count = self.count.clone().acquire_owned().await?;
         let _bytes = self.bytes.clone().acquire_many_owned(cost).await?;
@@ -275,27 +275,27 @@ impl Flight {
 
 struct Pipeline {
     stream: AppendStream,
-    flight: Arc<Flight>,
+    in_flight: Arc<InFlight>,
     pump: BoxFuture<'static, ()>,
-    pumped: bool,
+    pump_done: bool,
 }
 
 impl Pipeline {
-    async fn next(&mut self) -> Option<Appended> {
+    async fn next(&mut self) -> Option<AppendResult> {
         loop {
-            if self.pumped && self.flight.is_empty() {
+            if self.pump_done && self.in_flight.is_empty() {
                 return None;
             }
             tokio::select! {
                 biased;
-                answer = self.stream.answer() => {
-                    let Some(answer) = answer else { return Some(Err(failed(&CallError::Lost))) };
-                    self.flight.sent.lock().pop_front();
-                    return Some(wire::decode_append_result(answer).map_err(|e| damaged(&e)));
+                response = self.stream.recv() => {
+                    let Some(response) = response else { return Some(Err(rpc_error(&CallError::Lost))) };
+                    self.in_flight.sent.lock().pop_front();
+                    return Some(wire::decode_append_result(response).map_err(|e| decode_error(&e)));
                 }
-                () = &mut self.pump, if !self.pumped => self.pumped = true,
-                () = tokio::time::sleep(APPEND_TIMEOUT / 4) => if self.flight.is_overdue() {
-                    return Some(Err(failed(&CallError::Timeout)));
+                () = &mut self.pump, if !self.pump_done => self.pump_done = true,
+                () = tokio::time::sleep(APPEND_TIMEOUT / 4) => if self.in_flight.is_overdue() {
+                    return Some(Err(rpc_error(&CallError::Timeout)));
                 }
             }
         }

@@ -21,7 +21,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use super::link::{AppendStream, CallError, Link};
 use super::{
-    COMMAND_LEVEL, DIAL_TIMEOUT, GOODBYE_TIMEOUT, PeerNet, REDIAL_AFTER,
+    COMMAND_LEVEL, DIAL_TIMEOUT, GOODBYE_TIMEOUT, PeerNet, REDIAL_BACKOFF,
     frame::{FrameReader, FrameWriter, Message, framed},
     wire::{self, Hello, Lane},
 };
@@ -35,7 +35,7 @@ const REFUSED_REMOVED: u8 = 1;
 pub(crate) struct Peers(Arc<Shared>);
 
 struct Shared {
-    me: u64,
+    own_id: u64,
     /// Id of the cluster; 0 until it is known.
     cluster: AtomicU64,
     net: Arc<dyn PeerNet>,
@@ -44,7 +44,7 @@ struct Shared {
     slots: Mutex<BTreeMap<(u64, Lane), Slot>>,
     removed: watch::Sender<bool>,
     /// Connections from members; they say goodbye when this is cancelled.
-    leaving: CancellationToken,
+    draining: CancellationToken,
     connections: TaskTracker,
     /// Cuts every connection.
     closing: CancellationToken,
@@ -64,16 +64,16 @@ struct Slot {
 }
 
 impl Peers {
-    pub(crate) fn new(me: u64, net: Arc<dyn PeerNet>) -> Self {
+    pub(crate) fn new(own_id: u64, net: Arc<dyn PeerNet>) -> Self {
         Self(Arc::new(Shared {
-            me,
+            own_id,
             cluster: AtomicU64::new(0),
             net,
             addresses: RwLock::default(),
             levels: RwLock::default(),
             slots: Mutex::default(),
             removed: watch::Sender::new(false),
-            leaving: CancellationToken::new(),
+            draining: CancellationToken::new(),
             connections: TaskTracker::new(),
             closing: CancellationToken::new(),
         }))
@@ -87,8 +87,8 @@ impl Peers {
         &self.0.connections
     }
 
-    pub(super) fn leaving(&self) -> &CancellationToken {
-        &self.0.leaving
+    pub(super) fn draining(&self) -> &CancellationToken {
+        &self.0.draining
     }
 
     pub(super) fn closing(&self) -> &CancellationToken {
@@ -119,13 +119,13 @@ impl Peers {
 
     /// What a member understands, if it is known.
     pub(crate) fn level(&self, member: u64) -> Option<u64> {
-        if member == self.0.me {
+        if member == self.0.own_id {
             return Some(COMMAND_LEVEL);
         }
         self.0.levels.read().get(&member).copied()
     }
 
-    pub(super) fn note_level(&self, member: u64, level: u64) {
+    pub(super) fn set_level(&self, member: u64, level: u64) {
         self.0.levels.write().insert(member, level);
     }
 
@@ -138,7 +138,7 @@ impl Peers {
         *self.0.removed.borrow()
     }
 
-    pub(crate) fn note_removed(&self) {
+    pub(crate) fn mark_removed(&self) {
         if !self.0.removed.send_replace(true) {
             tracing::error!("this member was removed from the cluster; it stops serving");
         }
@@ -146,8 +146,8 @@ impl Peers {
 
     /// Lets connections from members end by themselves, so that whoever asked something
     /// knows whether it was looked at; then cuts what is left.
-    pub(crate) async fn leave(&self) {
-        self.0.leaving.cancel();
+    pub(crate) async fn drain(&self) {
+        self.0.draining.cancel();
         self.0.connections.close();
         if timeout(GOODBYE_TIMEOUT, self.0.connections.wait()).await.is_err() {
             tracing::debug!("connections from members did not end in time");
@@ -207,10 +207,10 @@ impl Peers {
         tokio::spawn(async move {
             let dialled = this.dial(member, lane).await;
             let state = match dialled {
-                Ok((reading, writing)) => State::Up(Link::start(reading, writing, &this.0.closing)),
+                Ok((reader, writer)) => State::Up(Link::start(reader, writer, &this.0.closing)),
                 Err(e) => {
                     tracing::debug!(member, error = %e, "a member cannot be reached");
-                    this.failed(member, lane);
+                    this.record_dial_failure(member, lane);
                     State::Down(format!("member {member} cannot be reached: {e}"))
                 }
             };
@@ -220,10 +220,10 @@ impl Peers {
         Ok(receiver)
     }
 
-    fn failed(&self, member: u64, lane: Lane) {
+    fn record_dial_failure(&self, member: u64, lane: Lane) {
         if let Some(slot) = self.0.slots.lock().get_mut(&(member, lane)) {
-            let (first, most) = REDIAL_AFTER;
-            slot.retry_at = Instant::now() + (first * 2_u32.pow(slot.failures.min(8))).min(most);
+            let (first, max) = REDIAL_BACKOFF;
+            slot.retry_at = Instant::now() + (first * 2_u32.pow(slot.failures.min(8))).min(max);
             slot.failures += 1;
         }
     }
@@ -235,12 +235,12 @@ impl Peers {
             return Err(io::Error::other("its address is not known"));
         }
         let dial = async {
-            let (mut reading, mut writing) = framed(self.0.net.dial(member, &address).await?);
-            let hello = Hello::new(self.cluster(), self.0.me, member, lane);
-            writing.send(&Message::new(wire::HELLO, 0, hello.encode())).await?;
-            let answer = reading.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
-            self.greeted(member, answer)?;
-            Ok((reading, writing))
+            let (mut reader, mut writer) = framed(self.0.net.dial(member, &address).await?);
+            let hello = Hello::new(self.cluster(), self.0.own_id, member, lane);
+            writer.send(&Message::new(wire::HELLO, 0, hello.encode())).await?;
+            let reply = reader.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            self.check_hello_reply(member, reply)?;
+            Ok((reader, writer))
         };
         tokio::select! {
             biased;
@@ -249,20 +249,20 @@ impl Peers {
         }
     }
 
-    fn greeted(&self, member: u64, answer: Message) -> io::Result<()> {
-        match answer.kind {
+    fn check_hello_reply(&self, member: u64, reply: Message) -> io::Result<()> {
+        match reply.kind {
             wire::HELLO => {
-                let hello = Hello::decode(answer.payload).map_err(io::Error::other)?;
+                let hello = Hello::decode(reply.payload).map_err(io::Error::other)?;
                 if hello.from != member {
                     return Err(io::Error::other(format!("member {} answered", hello.from)));
                 }
-                self.note_level(member, hello.level);
+                self.set_level(member, hello.level);
                 Ok(())
             }
             wire::REFUSED => {
-                let (code, why) = answer.payload.split_first().unwrap_or((&REFUSED_OTHER, b""));
+                let (code, why) = reply.payload.split_first().unwrap_or((&REFUSED_OTHER, b""));
                 if *code == REFUSED_REMOVED {
-                    self.note_removed();
+                    self.mark_removed();
                 }
                 Err(io::Error::other(String::from_utf8_lossy(why).into_owned()))
             }
@@ -272,18 +272,18 @@ impl Peers {
 
     /// Answers a hello, if it comes from somebody with whom this member has to do. `outsider`
     /// says who is known to be none.
-    pub(super) fn answer_hello(
+    pub(super) fn accept_hello(
         &self,
         hello: &Hello,
-        outsider: impl Fn(u64) -> bool,
+        is_non_member: impl Fn(u64) -> bool,
     ) -> Result<Message, Message> {
         let refuse = |code: u8, why: String| {
             tracing::warn!(member = hello.from, why, "a member was refused");
             let payload: Vec<u8> = std::iter::once(code).chain(why.bytes()).collect();
             Message::new(wire::REFUSED, 0, payload)
         };
-        if hello.to != self.0.me {
-            let why = format!("this is member {}, not {}", self.0.me, hello.to);
+        if hello.to != self.0.own_id {
+            let why = format!("this is member {}, not {}", self.0.own_id, hello.to);
             return Err(refuse(REFUSED_OTHER, why));
         }
         let mine = self.cluster();
@@ -295,7 +295,7 @@ impl Peers {
                 format!("this member is of cluster {mine:x}, and {} of {:x}", hello.from, hello.cluster);
             return Err(refuse(REFUSED_OTHER, why));
         }
-        if outsider(hello.from) {
+        if is_non_member(hello.from) {
             let why = format!("member {} was removed from the cluster", hello.from);
             return Err(refuse(REFUSED_REMOVED, why));
         }
@@ -303,8 +303,8 @@ impl Peers {
             // Whoever waits to be added belongs to whom first adds it.
             self.set_cluster(hello.cluster);
         }
-        self.note_level(hello.from, hello.level);
-        let answer = Hello::new(hello.cluster, self.0.me, hello.from, hello.lane);
-        Ok(Message::new(wire::HELLO, 0, answer.encode()))
+        self.set_level(hello.from, hello.level);
+        let reply = Hello::new(hello.cluster, self.0.own_id, hello.from, hello.lane);
+        Ok(Message::new(wire::HELLO, 0, reply.encode()))
     }
 }

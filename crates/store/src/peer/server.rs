@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    APPENDS_IN_FLIGHT_MAX, CONNECTIONS_MAX, DIAL_TIMEOUT, GOODBYE_TIMEOUT, IDLE_MAX, PeerStream,
+    APPENDS_IN_FLIGHT_MAX, CONNECTIONS_MAX, DIAL_TIMEOUT, GOODBYE_TIMEOUT, IDLE_TIMEOUT, PeerStream,
     QUEUE_MESSAGES_MAX, REQUESTS_IN_FLIGHT_MAX,
     frame::{FrameReader, FrameWriter, Message, framed},
     pool::Peers,
@@ -40,32 +40,32 @@ pub(crate) trait RaftNode: Send + Sync + 'static {
     fn store(&self) -> &Arc<Store>;
 
     /// Whether a member is known not to be one.
-    fn is_outsider(&self, id: u64) -> bool;
+    fn is_non_member(&self, id: u64) -> bool;
 
     /// Answers a request of another member.
-    fn answer(&self, from: u64, kind: u8, payload: Bytes) -> impl Future<Output = Vec<u8>> + Send;
+    fn handle_request(&self, from: u64, kind: u8, payload: Bytes) -> impl Future<Output = Vec<u8>> + Send;
 
     /// Notes how much of a snapshot has arrived.
-    fn note_snapshot(&self, bytes: u64, total: u64);
+    fn report_snapshot_progress(&self, bytes: u64, total: u64);
 }
 
 /// Accepts connections for as long as it runs.
 pub(crate) async fn serve(peers: Peers, node: Weak<impl RaftNode>) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         match peers.net().accept().await {
             Ok(stream) => {
-                let Ok(place) = room.clone().try_acquire_owned() else {
+                let Ok(permit) = permits.clone().try_acquire_owned() else {
                     tracing::warn!("too many connections from members; one more is closed");
                     continue;
                 };
-                let (node, cut, of) = (node.clone(), peers.closing().clone(), peers.clone());
+                let (node, closing, pool) = (node.clone(), peers.closing().clone(), peers.clone());
                 peers.connections().spawn(async move {
-                    let _place = place;
+                    let _permit = permit;
                     tokio::select! {
                         biased;
-                        () = cut.cancelled() => {}
-                        result = connection(of, node, stream) => if let Err(e) = result {
+                        () = closing.cancelled() => {}
+                        result = serve_connection(pool, node, stream) => if let Err(e) = result {
                             tracing::debug!(error = %e, "a connection from a member ended");
                         }
                     }
@@ -79,44 +79,44 @@ pub(crate) async fn serve(peers: Peers, node: Weak<impl RaftNode>) {
     }
 }
 
-async fn connection(
+async fn serve_connection(
     peers: Peers,
     node: Weak<impl RaftNode>,
     stream: Box<dyn PeerStream>,
 ) -> std::io::Result<()> {
-    let (mut reading, mut writing) = framed(stream);
-    let first = timeout(DIAL_TIMEOUT, reading.next()).await??;
+    let (mut reader, mut frame_writer) = framed(stream);
+    let first = timeout(DIAL_TIMEOUT, reader.next()).await??;
     let hello = first.filter(|message| message.kind == wire::HELLO);
     let Some(hello) = hello else { return Err(std::io::Error::other("no hello")) };
     let hello = Hello::decode(hello.payload).map_err(std::io::Error::other)?;
-    let outsider = |from| node.upgrade().is_some_and(|node| node.is_outsider(from));
-    match peers.answer_hello(&hello, outsider) {
-        Ok(answer) => writing.send(&answer).await?,
+    let is_non_member = |from| node.upgrade().is_some_and(|node| node.is_non_member(from));
+    match peers.accept_hello(&hello, is_non_member) {
+        Ok(response) => frame_writer.send(&response).await?,
         Err(refusal) => {
-            writing.send(&refusal).await?;
-            return writing.close().await;
+            frame_writer.send(&refusal).await?;
+            return frame_writer.close().await;
         }
     }
     if hello.lane == Lane::Snapshot {
-        return snapshot::receive(&node, reading, writing).await;
+        return snapshot::receive(&node, reader, frame_writer).await;
     }
     let (out, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
-    let written = CancellationToken::new();
-    let writer = tokio::spawn(write(writing, queue, written.clone()));
+    let writer_done = CancellationToken::new();
+    let writer = tokio::spawn(write_loop(frame_writer, queue, writer_done.clone()));
     let abort = writer.abort_handle();
     let _writer = AbortOnDrop(abort);
-    let conversation = Conversation {
+    let session = Session {
         node,
         from: hello.from,
         out,
-        working: TaskTracker::new(),
-        room: Arc::new(Semaphore::new(REQUESTS_IN_FLIGHT_MAX)),
+        handlers: TaskTracker::new(),
+        permits: Arc::new(Semaphore::new(REQUESTS_IN_FLIGHT_MAX)),
         streams: BTreeMap::new(),
     };
     tokio::select! {
         biased;
-        () = written.cancelled() => return Ok(()),
-        result = conversation.run(reading, peers.leaving().clone()) => result?,
+        () = writer_done.cancelled() => return Ok(()),
+        result = session.run(reader, peers.draining().clone()) => result?,
     }
     // The writer ends when everything that has an answer to give is gone.
     writer.await.map_err(std::io::Error::other)
@@ -130,55 +130,59 @@ impl Drop for AbortOnDrop {
     }
 }
 
-async fn write(mut writing: FrameWriter, mut queue: mpsc::Receiver<Message>, written: CancellationToken) {
+async fn write_loop(
+    mut frame_writer: FrameWriter,
+    mut queue: mpsc::Receiver<Message>,
+    writer_done: CancellationToken,
+) {
     let work = async {
         while let Some(message) = queue.recv().await {
-            writing.feed(&message).await?;
+            frame_writer.feed(&message).await?;
             while let Ok(message) = queue.try_recv() {
-                writing.feed(&message).await?;
+                frame_writer.feed(&message).await?;
             }
-            writing.flush().await?;
+            frame_writer.flush().await?;
         }
-        writing.close().await
+        frame_writer.close().await
     };
     if let Err(e) = work.await {
         tracing::debug!(error = %e, "a connection from a member broke");
     }
-    written.cancel();
+    writer_done.cancel();
 }
 
 /// One connection after the hellos.
-struct Conversation<N> {
+struct Session<N> {
     node: Weak<N>,
     from: u64,
     out: mpsc::Sender<Message>,
-    working: TaskTracker,
-    room: Arc<Semaphore>,
+    handlers: TaskTracker,
+    permits: Arc<Semaphore>,
     streams: BTreeMap<u64, mpsc::Sender<Append>>,
 }
 
-impl<N: RaftNode> Conversation<N> {
-    async fn run(mut self, mut reading: FrameReader, leaving: CancellationToken) -> std::io::Result<()> {
+impl<N: RaftNode> Session<N> {
+    async fn run(mut self, mut reader: FrameReader, draining: CancellationToken) -> std::io::Result<()> {
         loop {
             let message = tokio::select! {
                 biased;
-                () = leaving.cancelled() => break,
-                message = timeout(IDLE_MAX, reading.next()) => message??,
+                () = draining.cancelled() => break,
+                message = timeout(IDLE_TIMEOUT, reader.next()) => message??,
             };
             let Some(message) = message else { return Ok(()) };
-            self.take(message).await?;
+            self.dispatch(message).await?;
         }
         // What is being worked on gets its answer before the goodbye, so that whoever has
         // none by then knows that nothing was done.
         self.streams.clear();
-        self.working.close();
-        if timeout(GOODBYE_TIMEOUT, self.working.wait()).await.is_ok() {
+        self.handlers.close();
+        if timeout(GOODBYE_TIMEOUT, self.handlers.wait()).await.is_ok() {
             let _ = self.out.send(Message::new(wire::GOODBYE, 0, Bytes::new())).await;
         }
         Ok(())
     }
 
-    async fn take(&mut self, message: Message) -> std::io::Result<()> {
+    async fn dispatch(&mut self, message: Message) -> std::io::Result<()> {
         match message.kind {
             wire::PING => {
                 let _ = self.out.send(message).await;
@@ -192,7 +196,7 @@ impl<N: RaftNode> Conversation<N> {
                     self.streams.retain(|_, stream| !stream.is_closed());
                     self.streams.insert(id, sender);
                     let stream = append_stream(node.raft().clone(), id, receiver, self.out.clone());
-                    self.working.spawn(stream);
+                    self.handlers.spawn(stream);
                 }
                 if let Some(stream) = self.streams.get(&id)
                     && stream.send(append).await.is_err()
@@ -202,14 +206,14 @@ impl<N: RaftNode> Conversation<N> {
             }
             wire::STREAM_END => drop(self.streams.remove(&message.id)),
             kind => {
-                let place = self.room.clone().acquire_owned().await.map_err(std::io::Error::other)?;
+                let permit = self.permits.clone().acquire_owned().await.map_err(std::io::Error::other)?;
                 let (node, out, from) = (self.node.clone(), self.out.clone(), self.from);
-                self.working.spawn(async move {
-                    let _place = place;
+                self.handlers.spawn(async move {
+                    let _permit = permit;
                     let Some(node) = node.upgrade() else { return };
-                    let answer = node.answer(from, kind, message.payload).await;
+                    let response = node.handle_request(from, kind, message.payload).await;
                     drop(node);
-                    let _ = out.send(Message::new(wire::ANSWER, message.id, answer)).await;
+                    let _ = out.send(Message::new(wire::RESPONSE, message.id, response)).await;
                 });
             }
         }
@@ -227,8 +231,8 @@ async fn append_stream(
     let mut results = std::pin::pin!(raft.stream_append(ReceiverStream::new(appends)));
     while let Some(result) = results.next().await {
         let Ok(result) = result else { break };
-        let answer = Message::new(wire::STREAM_ANSWER, id, wire::encode_append_result(&result));
-        if out.send(answer).await.is_err() {
+        let response = Message::new(wire::STREAM_RESPONSE, id, wire::encode_append_result(&result));
+        if out.send(response).await.is_err() {
             return;
         }
     }

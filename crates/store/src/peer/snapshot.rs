@@ -11,7 +11,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use tokio::time::timeout;
 
 use super::{
-    IDLE_MAX,
+    IDLE_TIMEOUT,
     frame::{FrameReader, FrameWriter, Message},
     pool::Peers,
     server::RaftNode,
@@ -32,14 +32,14 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Bytes of rows that the receiver collects before it commits them.
 const COMMIT_BYTES: usize = 4 * ROWS_BYTES_MAX;
 
-struct Head {
+struct Header {
     vote: Vote,
     meta: SnapshotMetaOf<TypeConfig>,
     /// Size of the sender's file, which is about what comes.
     bytes: u64,
 }
 
-impl Head {
+impl Header {
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_vote(&mut out, &self.vote);
@@ -54,7 +54,7 @@ impl Head {
         let (vote, last_log_id) = (vote(&mut reader)?, log_id(&mut reader)?);
         let last_membership = decode_stored_membership(&reader.bytes()?)?;
         let bytes = reader.varint()?;
-        reader.end()?;
+        reader.expect_end()?;
         let meta = SnapshotMetaOf::<TypeConfig> { last_log_id, last_membership };
         Ok(Self { vote, meta, bytes })
     }
@@ -73,10 +73,10 @@ pub(crate) async fn send(
         return Err(io::Error::other("a received image is not sent on"));
     };
     let dialled = peers.dial(member, Lane::Snapshot).await;
-    let (mut reading, mut writing) =
+    let (mut frame_reader, mut frame_writer) =
         dialled.map_err(|error| io::Error::new(io::ErrorKind::NotConnected, error))?;
-    let head = Head { vote, meta: snapshot.meta, bytes };
-    writing.send(&Message::new(wire::SNAPSHOT_BEGIN, 0, head.encode())).await?;
+    let header = Header { vote, meta: snapshot.meta, bytes };
+    frame_writer.send(&Message::new(wire::SNAPSHOT_BEGIN, 0, header.encode())).await?;
     let mut cursor = Cursor::default();
     loop {
         let view = view.clone();
@@ -88,11 +88,12 @@ pub(crate) async fn send(
         cursor = at;
         let Some(rows) = rows? else { break };
         let rows = Message::new(wire::SNAPSHOT_ROWS, 0, rows);
-        timeout(IDLE_MAX, writing.send(&rows)).await??;
+        timeout(IDLE_TIMEOUT, frame_writer.send(&rows)).await??;
     }
-    writing.send(&Message::new(wire::SNAPSHOT_END, 0, Bytes::new())).await?;
-    let answer = timeout(INSTALL_TIMEOUT, reading.next()).await??.ok_or(io::ErrorKind::UnexpectedEof)?;
-    let mut reader = Reader::new("snapshot answer", answer.payload);
+    frame_writer.send(&Message::new(wire::SNAPSHOT_END, 0, Bytes::new())).await?;
+    let response =
+        timeout(INSTALL_TIMEOUT, frame_reader.next()).await??.ok_or(io::ErrorKind::UnexpectedEof)?;
+    let mut reader = Reader::new("snapshot answer", response.payload);
     let vote = crate::raft::codec::vote(&mut reader).map_err(io::Error::other)?;
     Ok(vote)
 }
@@ -100,34 +101,38 @@ pub(crate) async fn send(
 /// Receives a snapshot and installs it.
 pub(super) async fn receive(
     node: &Weak<impl RaftNode>,
-    mut reading: FrameReader,
-    mut writing: FrameWriter,
+    mut frame_reader: FrameReader,
+    mut frame_writer: FrameWriter,
 ) -> io::Result<()> {
-    let begin = expect(&mut reading).await?;
+    let begin = read_message(&mut frame_reader).await?;
     if begin.kind != wire::SNAPSHOT_BEGIN {
         return Err(io::Error::other("no snapshot"));
     }
-    let head = Head::decode(begin.payload).map_err(io::Error::other)?;
+    let header = Header::decode(begin.payload).map_err(io::Error::other)?;
     let node = node.upgrade().ok_or(io::ErrorKind::NotConnected)?;
-    let result = fill(&*node, &mut reading, head).await;
-    node.note_snapshot(0, 0);
+    let result = receive_and_install(&*node, &mut frame_reader, header).await;
+    node.report_snapshot_progress(0, 0);
     let vote = result?;
-    let mut answer = Vec::new();
-    put_vote(&mut answer, &vote);
-    writing.send(&Message::new(wire::ANSWER, 0, answer)).await
+    let mut response = Vec::new();
+    put_vote(&mut response, &vote);
+    frame_writer.send(&Message::new(wire::RESPONSE, 0, response)).await
 }
 
-async fn expect(reading: &mut FrameReader) -> io::Result<Message> {
-    timeout(IDLE_MAX, reading.next()).await??.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+async fn read_message(frame_reader: &mut FrameReader) -> io::Result<Message> {
+    timeout(IDLE_TIMEOUT, frame_reader.next()).await??.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
-async fn fill(node: &impl RaftNode, reading: &mut FrameReader, head: Head) -> io::Result<Vote> {
+async fn receive_and_install(
+    node: &impl RaftNode,
+    frame_reader: &mut FrameReader,
+    header: Header,
+) -> io::Result<Vote> {
     let store = node.store().clone();
     let inline = store.is_inline();
-    let mut incoming = blocking(inline, move || store.receive()).await??;
+    let mut incoming = blocking(inline, move || store.receive_snapshot()).await??;
     let (mut collected, mut collected_bytes, mut bytes) = (Vec::new(), 0, 0);
     loop {
-        let message = expect(reading).await?;
+        let message = read_message(frame_reader).await?;
         let is_last = match message.kind {
             wire::SNAPSHOT_ROWS => {
                 collected_bytes += message.payload.len();
@@ -142,13 +147,13 @@ async fn fill(node: &impl RaftNode, reading: &mut FrameReader, head: Head) -> io
             collected_bytes = 0;
             let rows = std::mem::take(&mut collected);
             incoming = blocking(inline, move || incoming.write(rows).map(|()| incoming)).await??;
-            node.note_snapshot(bytes, head.bytes);
+            node.report_snapshot_progress(bytes, header.bytes);
         }
         if is_last {
             break;
         }
     }
-    let snapshot = SnapshotOf::<TypeConfig, Image> { meta: head.meta, snapshot: Image::Received(incoming) };
-    let installed = node.raft().install_full_snapshot(head.vote, snapshot).await;
+    let snapshot = SnapshotOf::<TypeConfig, Image> { meta: header.meta, snapshot: Image::Received(incoming) };
+    let installed = node.raft().install_full_snapshot(header.vote, snapshot).await;
     Ok(installed.map_err(io::Error::other)?.vote)
 }

@@ -24,10 +24,10 @@ pub(super) const PING: u8 = 3;
 /// Nothing that was not answered by now was or will be worked on.
 pub(super) const GOODBYE: u8 = 4;
 /// The answer to a request.
-pub(super) const ANSWER: u8 = 5;
+pub(super) const RESPONSE: u8 = 5;
 /// A step of a stream of appends, the answer to it, and its end.
 pub(super) const STREAM_APPEND: u8 = 6;
-pub(super) const STREAM_ANSWER: u8 = 7;
+pub(super) const STREAM_RESPONSE: u8 = 7;
 pub(super) const STREAM_END: u8 = 8;
 /// A snapshot: its head, a run of rows, and its end.
 pub(super) const SNAPSHOT_BEGIN: u8 = 9;
@@ -117,7 +117,7 @@ pub(crate) fn decode_vote_request(payload: Bytes) -> Result<VoteRequest<TypeConf
     let mut reader = Reader::new("vote request", payload);
     let mut request = VoteRequest::new(vote(&mut reader)?, log_id(&mut reader)?);
     request.leadership_transfer = reader.bool()?;
-    reader.end()?;
+    reader.expect_end()?;
     Ok(request)
 }
 
@@ -132,7 +132,7 @@ pub(crate) fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Vec<u
 pub(crate) fn decode_vote_response(payload: Bytes) -> Result<VoteResponse<TypeConfig>, DecodeError> {
     let mut reader = Reader::new("vote response", payload);
     let (vote, granted, last) = (vote(&mut reader)?, reader.bool()?, log_id(&mut reader)?);
-    reader.end()?;
+    reader.expect_end()?;
     Ok(VoteResponse::new(vote, last, granted))
 }
 
@@ -162,7 +162,7 @@ pub(crate) fn decode_append(payload: Bytes) -> Result<AppendEntriesRequest<TypeC
         let index = reader.varint()?;
         entries.push(codec::decode_entry(index, &reader.bytes()?)?);
     }
-    reader.end()?;
+    reader.expect_end()?;
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
@@ -196,7 +196,7 @@ pub(crate) fn decode_append_result(payload: Bytes) -> Result<StreamAppendResult<
         2 => Err(StreamAppendError::HigherVote(vote(&mut reader)?)),
         _ => return Err(reader.error("unknown result")),
     };
-    reader.end()?;
+    reader.expect_end()?;
     Ok(result)
 }
 
@@ -211,7 +211,7 @@ pub(crate) fn encode_transfer(request: &TransferLeaderRequest<TypeConfig>) -> Ve
 pub(crate) fn decode_transfer(payload: Bytes) -> Result<TransferLeaderRequest<TypeConfig>, DecodeError> {
     let mut reader = Reader::new("transfer request", payload);
     let (from, to, last) = (vote(&mut reader)?, reader.varint()?, log_id(&mut reader)?);
-    reader.end()?;
+    reader.expect_end()?;
     Ok(TransferLeaderRequest::new(from, to, last))
 }
 

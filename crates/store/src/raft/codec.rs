@@ -16,10 +16,10 @@ const FORMAT: u8 = 1;
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 /// Membership as format 1 of the data directory knew it: members have only an address.
-const ADDRESSES: u8 = 2;
+const MEMBERSHIP_V1: u8 = 2;
 const MEMBERSHIP: u8 = 3;
 /// Format byte of a stored membership whose members have only an address.
-const STORED_ADDRESSES: u8 = 1;
+const STORED_MEMBERSHIP_V1: u8 = 1;
 const STORED_MEMBERSHIP: u8 = 2;
 
 pub(crate) fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
@@ -42,9 +42,9 @@ pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
 
 pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, DecodeError> {
     let mut reader = Reader::new("vote", Bytes::copy_from_slice(bytes));
-    reader.format(FORMAT)?;
+    reader.expect_format(FORMAT)?;
     let vote = vote(&mut reader)?;
-    reader.end()?;
+    reader.expect_end()?;
     Ok(vote)
 }
 
@@ -72,9 +72,9 @@ pub(crate) fn encode_log_id(id: Option<&LogId>) -> Vec<u8> {
 
 pub(crate) fn decode_log_id(bytes: &[u8]) -> Result<Option<LogId>, DecodeError> {
     let mut reader = Reader::new("log id", Bytes::copy_from_slice(bytes));
-    reader.format(FORMAT)?;
+    reader.expect_format(FORMAT)?;
     let id = log_id(&mut reader)?;
-    reader.end()?;
+    reader.expect_end()?;
     Ok(id)
 }
 
@@ -142,13 +142,13 @@ pub(crate) fn encode_stored_membership(stored: &StoredMembership) -> Vec<u8> {
 pub(crate) fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership, DecodeError> {
     let mut reader = Reader::new("membership", Bytes::copy_from_slice(bytes));
     let addresses_only = match reader.u8()? {
-        STORED_ADDRESSES => true,
+        STORED_MEMBERSHIP_V1 => true,
         STORED_MEMBERSHIP => false,
         _ => return Err(reader.error("unknown format byte")),
     };
     let id = log_id(&mut reader)?;
     let membership = membership(&mut reader, addresses_only)?;
-    reader.end()?;
+    reader.expect_end()?;
     Ok(StoredMembership::new(id, membership))
 }
 
@@ -171,16 +171,16 @@ pub(crate) fn encode_entry(entry: &Entry, out: &mut Vec<u8>) {
 
 pub(crate) fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, DecodeError> {
     let mut reader = Reader::new("log entry", Bytes::copy_from_slice(bytes));
-    reader.format(FORMAT)?;
+    reader.expect_format(FORMAT)?;
     let term = reader.varint()?;
     let payload = match reader.u8()? {
         BLANK => Payload::Blank,
         COMMAND => Payload::Normal(Proposal::new(Command::decode(&mut reader)?)),
-        ADDRESSES => Payload::Membership(membership(&mut reader, true)?),
+        MEMBERSHIP_V1 => Payload::Membership(membership(&mut reader, true)?),
         MEMBERSHIP => Payload::Membership(membership(&mut reader, false)?),
         _ => return Err(reader.error("unknown kind of entry")),
     };
-    reader.end()?;
+    reader.expect_end()?;
     Ok(Entry { log_id: LogId::new_term_index(term, index), payload })
 }
 

@@ -42,7 +42,7 @@ pub(crate) const LOG_ENTRIES_KEPT: u64 = 10_000;
 const LOG_BYTES_KEPT: u64 = 64 * 1024 * 1024;
 
 /// How often, in bytes, the log notes how much it has.
-const MARK_BYTES: u64 = 1024 * 1024;
+const SIZE_SAMPLE_BYTES: u64 = 1024 * 1024;
 
 /// Bytes of entries that are read for one append; one entry may have more.
 const APPEND_BYTES_MAX: usize = 1024 * 1024;
@@ -78,21 +78,25 @@ struct State {
     cache_bytes: usize,
     /// Bytes that were ever appended, and at which index how many of them were.
     appended_bytes: u64,
-    marks: VecDeque<(u64, u64)>,
+    size_samples: VecDeque<(u64, u64)>,
 }
 
 impl State {
     /// Index of the oldest entry in memory; one past the end when there is none.
     fn cached_from(&self) -> u64 {
-        self.cache.front().map_or_else(|| next(self.last.as_ref()), |entry| entry.log_id.index)
+        self.cache.front().map_or_else(|| next_index(self.last.as_ref()), |entry| entry.log_id.index)
     }
 
     fn push(&mut self, entry: Entry) {
         self.last = Some(entry.log_id);
         let bytes = entry_bytes(&entry);
         self.appended_bytes += bytes as u64;
-        if self.marks.back().is_none_or(|(_, before)| self.appended_bytes - before >= MARK_BYTES) {
-            self.marks.push_back((entry.log_id.index, self.appended_bytes));
+        if self
+            .size_samples
+            .back()
+            .is_none_or(|(_, before)| self.appended_bytes - before >= SIZE_SAMPLE_BYTES)
+        {
+            self.size_samples.push_back((entry.log_id.index, self.appended_bytes));
         }
         self.cache_bytes += bytes;
         self.cache.push_back(entry);
@@ -131,7 +135,7 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
 }
 
 /// Index after a log id.
-fn next(id: Option<&LogId>) -> u64 {
+fn next_index(id: Option<&LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
@@ -143,7 +147,7 @@ impl Log {
         }
         let wal = Wal::open(source)?;
         let (state, file) = (load(&wal)?, wal.shared.clone());
-        let durable = Arc::new(AtomicU64::new(next(state.last.as_ref())));
+        let durable = Arc::new(AtomicU64::new(next_index(state.last.as_ref())));
         let writer = Writer::new(wal, inline, durable.clone(), disk_health).map_err(wal::io_fault)?;
         Ok(Self { shared: Arc::new(Shared { state: RwLock::new(state), durable, writer, file }) })
     }
@@ -167,18 +171,18 @@ impl Log {
     }
 
     /// Index up to which entries have to go for there not to be too many bytes of them.
-    pub(crate) fn too_much_until(&self) -> Option<u64> {
+    pub(crate) fn size_limit_purge_index(&self) -> Option<u64> {
         let state = self.shared.state.read();
         let beyond =
-            state.marks.iter().take_while(|(_, bytes)| state.appended_bytes - bytes > LOG_BYTES_KEPT);
+            state.size_samples.iter().take_while(|(_, bytes)| state.appended_bytes - bytes > LOG_BYTES_KEPT);
         beyond.last().map(|(index, _)| *index)
     }
 
     fn read(&self, from: u64, to: u64) -> Result<Vec<Entry>, Fault> {
         let (entries, cached, index): (_, Vec<Entry>, _) = {
             let state = self.shared.state.read();
-            let from = from.max(next(state.purged.as_ref()));
-            let to = to.min(next(state.last.as_ref()));
+            let from = from.max(next_index(state.purged.as_ref()));
+            let to = to.min(next_index(state.last.as_ref()));
             if from >= to {
                 return Ok(Vec::new());
             }
@@ -199,26 +203,26 @@ impl Log {
 }
 
 fn load(wal: &Wal) -> Result<State, Fault> {
-    let marks = wal.marks.clone();
+    let hard_state = wal.hard_state.clone();
     let end = {
         let index = wal.shared.index.read();
-        (!index.places.is_empty()).then(|| index.next())
+        (!index.positions.is_empty()).then(|| index.next())
     };
     let last = match end {
         Some(end) => wal.shared.read(end - 1, end)?.pop().map(|entry| entry.log_id),
         None => None,
     };
     Ok(State {
-        vote: marks.vote,
-        committed: marks.committed,
-        purged: marks.purged,
-        last: last.max(marks.purged),
+        vote: hard_state.vote,
+        committed: hard_state.committed,
+        purged: hard_state.purged,
+        last: last.max(hard_state.purged),
         ..State::default()
     })
 }
 
 /// Waits until the writer has done something.
-async fn done(receiver: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
+async fn await_job(receiver: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
     receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log is closed")))
 }
 
@@ -281,7 +285,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (sender, receiver) = oneshot::channel();
         self.shared.writer.push(Job::Vote(*vote, sender));
-        done(receiver).await?;
+        await_job(receiver).await?;
         self.shared.state.write().vote = Some(*vote);
         Ok(())
     }
@@ -290,7 +294,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     /// since a new leader's first entry commits again what was committed.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.shared.state.write().committed = committed;
-        self.shared.writer.note_committed(committed);
+        self.shared.writer.set_committed(committed);
         Ok(())
     }
 
@@ -316,23 +320,23 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        let from = next(last_log_id.as_ref());
+        let from = next_index(last_log_id.as_ref());
         {
             let mut state = self.shared.state.write();
-            if from >= next(state.last.as_ref()) {
+            if from >= next_index(state.last.as_ref()) {
                 return Ok(());
             }
             while state.cache.back().is_some_and(|entry| entry.log_id.index >= from) {
                 state.pop_back();
             }
             state.last = last_log_id;
-            while state.marks.back().is_some_and(|(index, _)| *index >= from) {
-                state.marks.pop_back();
+            while state.size_samples.back().is_some_and(|(index, _)| *index >= from) {
+                state.size_samples.pop_back();
             }
         }
         let (sender, receiver) = oneshot::channel();
         self.shared.writer.push(Job::Truncate(from, sender));
-        done(receiver).await
+        await_job(receiver).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
@@ -341,8 +345,8 @@ impl RaftLogStorage<TypeConfig> for Log {
             while state.cache.front().is_some_and(|entry| entry.log_id.index <= log_id.index) {
                 state.pop_front();
             }
-            while state.marks.front().is_some_and(|(index, _)| *index <= log_id.index) {
-                state.marks.pop_front();
+            while state.size_samples.front().is_some_and(|(index, _)| *index <= log_id.index) {
+                state.size_samples.pop_front();
             }
             state.purged = Some(log_id);
             state.last = state.last.max(Some(log_id));

@@ -6,8 +6,8 @@ use redb::StorageBackend;
 use super::{
     Entry, codec,
     wal::{
-        COMMITTED, ENTRY, FIRST, HEADER_BYTES, LogPosition, MAGIC, Marks, PURGED, RECORD_HEAD, RINGS_BEGIN,
-        Ring, TRUNCATED, VOTE, Wal, checksum, io_fault,
+        COMMITTED, ENTRY, FIRST, HEADER_BYTES, HardState, LogPosition, MAGIC, PURGED, RECORD_HEAD,
+        RINGS_BEGIN, Ring, TRUNCATED, VOTE, Wal, checksum, io_fault,
     },
 };
 use crate::{
@@ -19,16 +19,16 @@ use crate::{
 /// How much is read at once.
 const READ_BYTES: usize = 256 * 1024;
 /// Bytes before a header's body: magic, length and checksum.
-const HEADER_HEAD: usize = 16;
+const HEADER_PREFIX_BYTES: usize = 16;
 
 struct Header {
-    number: u64,
+    sequence: u64,
     ring: Ring,
     tail: u64,
     chain: u32,
     /// Everything before this position was committed.
     head: u64,
-    marks: Marks,
+    hard_state: HardState,
 }
 
 /// Opens a log that is there. A commit that was not finished is forgotten.
@@ -36,19 +36,19 @@ struct Header {
 /// # Errors
 /// When something is missing that was committed: guessing would break promises to others.
 pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, Fault> {
-    let headers = [header(&backend, 0)?, header(&backend, 1)?];
-    let newest = headers.into_iter().flatten().max_by_key(|header| header.number);
+    let headers = [read_header(&backend, 0)?, read_header(&backend, 1)?];
+    let newest = headers.into_iter().flatten().max_by_key(|header| header.sequence);
     let newest = newest.ok_or_else(|| Fault::corrupted("neither header of the log can be read"))?;
     if newest.ring.end() > backend.len().map_err(io_fault)? {
         return Err(Fault::corrupted("the log is shorter than it says"));
     }
-    let mut wal = Wal::new(backend, newest.ring, newest.marks);
-    wal.number = newest.number;
+    let mut wal = Wal::new(backend, newest.ring, newest.hard_state);
+    wal.header_sequence = newest.sequence;
     (wal.tail, wal.head) = (newest.tail, newest.tail);
     (wal.tail_chain, wal.chain) = (newest.chain, newest.chain);
     replay(&mut wal, newest.ring)?;
     if wal.head < newest.head {
-        return Err(damaged(wal.head));
+        return Err(missing_commit(wal.head));
     }
     // What a process that was killed wrote may not be on the disk, and is acted on from now.
     wal.backend().sync_data().map_err(io_fault)?;
@@ -56,14 +56,14 @@ pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, F
     Ok(wal)
 }
 
-fn header(backend: &SharedBackend, slot: u64) -> Result<Option<Header>, Fault> {
+fn read_header(backend: &SharedBackend, slot: u64) -> Result<Option<Header>, Fault> {
     let length = backend.len().map_err(io_fault)?;
     if length < RINGS_BEGIN {
         return Err(Fault::corrupted("the log is shorter than its headers"));
     }
     let mut bytes = vec![0; HEADER_BYTES as usize];
     backend.read(slot * HEADER_BYTES, &mut bytes).map_err(io_fault)?;
-    let (head, rest) = bytes.split_at(HEADER_HEAD);
+    let (head, rest) = bytes.split_at(HEADER_PREFIX_BYTES);
     let field = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
     // A new file's first header is nothing but its first bytes.
     let body = rest.get(..field(8) as usize).filter(|body| !body.is_empty());
@@ -76,14 +76,14 @@ fn header(backend: &SharedBackend, slot: u64) -> Result<Option<Header>, Fault> {
 
 fn decode_header(body: &[u8]) -> Result<Header, Fault> {
     let mut reader = Reader::new("header of the log", Bytes::copy_from_slice(body));
-    let number = reader.varint()?;
+    let sequence = reader.varint()?;
     let ring = Ring { start: reader.varint()?, bytes: reader.varint()? };
     let (tail, chain, head) = (reader.varint()?, reader.u32()?, reader.varint()?);
     let vote = reader.bytes()?;
     let vote = if vote.is_empty() { None } else { Some(codec::decode_vote(&vote)?) };
     let committed = codec::decode_log_id(&reader.bytes()?)?;
     let purged = codec::decode_log_id(&reader.bytes()?)?;
-    reader.end()?;
+    reader.expect_end()?;
     let is_possible = ring.bytes > RECORD_HEAD as u64
         && ring.start >= RINGS_BEGIN
         && ring.start.checked_add(ring.bytes).is_some()
@@ -91,11 +91,11 @@ fn decode_header(body: &[u8]) -> Result<Header, Fault> {
     if !is_possible {
         return Err(Fault::corrupted("the log's header names an impossible ring"));
     }
-    Ok(Header { number, ring, tail, chain, head, marks: Marks { vote, committed, purged } })
+    Ok(Header { sequence, ring, tail, chain, head, hard_state: HardState { vote, committed, purged } })
 }
 
 /// Reads a ring in large steps.
-struct Window<'a> {
+struct RingReader<'a> {
     backend: &'a SharedBackend,
     ring: Ring,
     /// Position of the first byte of `bytes`.
@@ -105,14 +105,14 @@ struct Window<'a> {
     end: u64,
 }
 
-impl Window<'_> {
+impl RingReader<'_> {
     /// The bytes at a position, unless the ring has not as many.
     fn get(&mut self, at: u64, bytes: usize) -> Result<Option<&[u8]>, Fault> {
         if self.end.saturating_sub(at) < bytes as u64 {
             return Ok(None);
         }
-        let is_there = at >= self.at && at + bytes as u64 <= self.at + self.bytes.len() as u64;
-        if !is_there {
+        let is_buffered = at >= self.at && at + bytes as u64 <= self.at + self.bytes.len() as u64;
+        if !is_buffered {
             let wanted = bytes.max(READ_BYTES).min((self.end - at) as usize);
             self.bytes.resize(wanted, 0);
             self.ring.read(self.backend, at, &mut self.bytes)?;
@@ -150,7 +150,7 @@ impl Window<'_> {
     }
 }
 
-fn damaged(at: u64) -> Fault {
+fn missing_commit(at: u64) -> Fault {
     Fault::corrupted(format!("what was committed at position {at} of the log is not there any more"))
 }
 
@@ -158,24 +158,24 @@ fn damaged(at: u64) -> Fault {
 fn replay(wal: &mut Wal, ring: Ring) -> Result<(), Fault> {
     let backend = wal.backend().clone();
     let end = wal.tail + ring.bytes;
-    let mut window = Window { backend: &backend, ring, at: wal.tail, bytes: Vec::new(), end };
+    let mut reader = RingReader { backend: &backend, ring, at: wal.tail, bytes: Vec::new(), end };
     loop {
         let at = wal.head;
-        let Some((sum, payload)) = window.record(at)? else { return Ok(()) };
+        let Some((sum, payload)) = reader.record(at)? else { return Ok(()) };
         let (found, bytes) = (checksum(wal.chain, at, payload), payload.len() as u32);
         let next = at + RECORD_HEAD as u64 + u64::from(bytes);
         if found != sum {
             // A write that was cut short is the last one.
-            let is_last = !window.has_commit(next, sum)? && !window.has_commit(next, found)?;
-            return if is_last { Ok(()) } else { Err(damaged(at)) };
+            let is_last = !reader.has_commit(next, sum)? && !reader.has_commit(next, found)?;
+            return if is_last { Ok(()) } else { Err(missing_commit(at)) };
         }
-        take(wal, payload, LogPosition { at, bytes, chain: wal.chain })?;
+        apply_record(wal, payload, LogPosition { at, bytes, chain: wal.chain })?;
         wal.chain = sum;
         wal.head = next;
     }
 }
 
-fn take(wal: &mut Wal, payload: &[u8], place: LogPosition) -> Result<(), Fault> {
+fn apply_record(wal: &mut Wal, payload: &[u8], position: LogPosition) -> Result<(), Fault> {
     let Some((kind, rest)) = payload.split_first() else {
         return Err(Fault::corrupted("a record of the log is empty"));
     };
@@ -183,24 +183,24 @@ fn take(wal: &mut Wal, payload: &[u8], place: LogPosition) -> Result<(), Fault> 
     match *kind & !FIRST {
         ENTRY => {
             let n = Reader::new("log entry", Bytes::copy_from_slice(&rest[..rest.len().min(10)])).varint()?;
-            if wal.marks.purged.is_some_and(|purged| n <= purged.index) {
+            if wal.hard_state.purged.is_some_and(|purged| n <= purged.index) {
                 return Ok(());
             }
-            if !index.places.is_empty() && n != index.next() {
+            if !index.positions.is_empty() && n != index.next() {
                 return Err(Fault::corrupted(format!("the log lacks entries before {n}")));
             }
-            index.push(n, place);
+            index.push(n, position);
         }
-        VOTE => wal.marks.vote = Some(codec::decode_vote(rest)?),
-        COMMITTED => wal.marks.committed = codec::decode_log_id(rest)?,
+        VOTE => wal.hard_state.vote = Some(codec::decode_vote(rest)?),
+        COMMITTED => wal.hard_state.committed = codec::decode_log_id(rest)?,
         TRUNCATED => {
             let mut reader = Reader::new("truncation of the log", Bytes::copy_from_slice(rest));
             index.truncate(reader.varint()?);
-            reader.end()?;
+            reader.expect_end()?;
         }
         PURGED => {
-            wal.marks.purged = wal.marks.purged.max(codec::decode_log_id(rest)?);
-            if let Some(purged) = wal.marks.purged {
+            wal.hard_state.purged = wal.hard_state.purged.max(codec::decode_log_id(rest)?);
+            if let Some(purged) = wal.hard_state.purged {
                 index.purge(purged.index);
             }
         }
@@ -210,7 +210,7 @@ fn take(wal: &mut Wal, payload: &[u8], place: LogPosition) -> Result<(), Fault> 
 }
 
 /// An entry's record: its index, and itself.
-pub(super) fn entry(payload: &[u8]) -> Result<(u64, Entry), DecodeError> {
+pub(super) fn decode_entry(payload: &[u8]) -> Result<(u64, Entry), DecodeError> {
     let mut reader = Reader::new("log entry", Bytes::copy_from_slice(payload));
     if reader.u8()? & !FIRST != ENTRY {
         return Err(reader.error("it is another record"));
@@ -222,7 +222,7 @@ pub(super) fn entry(payload: &[u8]) -> Result<(u64, Entry), DecodeError> {
 /// Gives back the space that a burst of large writes needed.
 fn shrink(wal: &mut Wal, ring: Ring, new_ring_bytes: u64) -> Result<(), Fault> {
     let small = Ring { start: RINGS_BEGIN, bytes: new_ring_bytes };
-    let first = wal.shared.index.read().places.front().map(|place| (place.at, place.chain));
+    let first = wal.shared.index.read().positions.front().map(|position| (position.at, position.chain));
     let from = first.unwrap_or((wal.head, wal.chain));
     if small.end() <= ring.start && wal.head - from.0 <= small.bytes / 2 {
         wal.move_to(ring, small, from)?;
@@ -265,7 +265,7 @@ pub(crate) fn damaged_log(damage: &[u8]) -> Result<(), Fault> {
     let opened = Wal::open(Source::Backend(memory))?;
     let (from, to) = {
         let index = opened.shared.index.read();
-        (index.first, index.first + index.places.len() as u64)
+        (index.first, index.first + index.positions.len() as u64)
     };
     opened.shared.read(from, to).map(drop)
 }

@@ -22,7 +22,7 @@ pub(crate) async fn seeded<F: Future>(seed: u64, future: F) -> F::Output {
 }
 
 /// The next number of this task's sequence, if it has one.
-fn draw() -> Option<u64> {
+fn next_seeded() -> Option<u64> {
     SEED.try_with(|seed| {
         // SplitMix64.
         let next = seed.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -36,7 +36,7 @@ fn draw() -> Option<u64> {
 
 /// A random number, or the next of the seed's.
 pub(crate) fn random() -> u64 {
-    draw().unwrap_or_else(rand::random)
+    next_seeded().unwrap_or_else(rand::random)
 }
 
 /// See the module.
@@ -67,7 +67,7 @@ impl AsyncRuntime for Runtime {
         T::Output: OptionalSend + 'static,
     {
         // In a box, so that tokio's part of a task is compiled once for each output, not for each future.
-        let future: BoxFuture<'static, T::Output> = match draw() {
+        let future: BoxFuture<'static, T::Output> = match next_seeded() {
             Some(seed) => Box::pin(SEED.scope(Cell::new(seed), future)),
             None => Box::pin(future),
         };

@@ -34,16 +34,16 @@ pub(super) const RECORD_HEAD: usize = 8;
 /// Size of a file's first ring. It takes disk space as it is written.
 const RING_BYTES: u64 = 16 * 1024 * 1024;
 /// The same where the log is not in a file, and may be in memory.
-const RING_BYTES_ELSEWHERE: u64 = 128 * 1024;
+const RING_BYTES_NON_FILE: u64 = 128 * 1024;
 /// Rings are multiples of this.
-const RING_STEP: u64 = 4_096;
+const RING_ALIGN: u64 = 4_096;
 /// A header is written along with a commit when it frees this part of the ring.
-const FREE_AT: u64 = 4;
+const RECLAIM_DIVISOR: u64 = 4;
 /// How much is copied at once into a larger ring.
 const COPY_BYTES: u64 = 1024 * 1024;
 /// How much of a ring that is not yet on the disk is written with zeros at once. A sync of what has its
 /// place there already is cheaper, by a quarter on ext4.
-const PREPARED_BYTES: u64 = 1024 * 1024;
+const PREALLOCATE_BYTES: u64 = 1024 * 1024;
 /// Space of a commit that is kept for the next one; a large one gives it back.
 const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
 
@@ -57,7 +57,7 @@ pub(super) const FIRST: u8 = 0x80;
 
 /// What the log says beside its entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Marks {
+pub(super) struct HardState {
     pub(super) vote: Option<Vote>,
     /// May be behind.
     pub(super) committed: Option<LogId>,
@@ -79,10 +79,10 @@ impl Ring {
 
     /// Reads from a position on, which must be in the ring.
     pub(super) fn read(self, backend: &SharedBackend, at: u64, out: &mut [u8]) -> Result<(), Fault> {
-        let within = at % self.bytes;
-        let first = (self.bytes - within).min(out.len() as u64) as usize;
+        let offset = at % self.bytes;
+        let first = (self.bytes - offset).min(out.len() as u64) as usize;
         let (before, after) = out.split_at_mut(first);
-        backend.read(self.start + within, before).map_err(io_fault)?;
+        backend.read(self.start + offset, before).map_err(io_fault)?;
         if !after.is_empty() {
             backend.read(self.start, after).map_err(io_fault)?;
         }
@@ -90,11 +90,11 @@ impl Ring {
     }
 
     fn write(self, backend: &SharedBackend, at: u64, data: &[u8]) -> Result<(), Fault> {
-        let within = at % self.bytes;
-        let first = (self.bytes - within).min(data.len() as u64) as usize;
+        let offset = at % self.bytes;
+        let first = (self.bytes - offset).min(data.len() as u64) as usize;
         let (before, after) = data.split_at(first);
         if !before.is_empty() {
-            backend.write(self.start + within, before).map_err(io_fault)?;
+            backend.write(self.start + offset, before).map_err(io_fault)?;
         }
         if !after.is_empty() {
             backend.write(self.start, after).map_err(io_fault)?;
@@ -119,35 +119,35 @@ pub(super) struct Index {
     pub(super) ring: Ring,
     /// Index of the first entry in `places`.
     pub(super) first: u64,
-    pub(super) places: VecDeque<LogPosition>,
+    pub(super) positions: VecDeque<LogPosition>,
 }
 
 impl Index {
     /// Index after the last entry.
     pub(super) fn next(&self) -> u64 {
-        self.first + self.places.len() as u64
+        self.first + self.positions.len() as u64
     }
 
-    fn place(&self, index: u64) -> Option<LogPosition> {
+    fn position(&self, index: u64) -> Option<LogPosition> {
         let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        self.places.get(at).copied()
+        self.positions.get(at).copied()
     }
 
     /// Adds an entry. What it says of the ones before it is believed.
-    pub(super) fn push(&mut self, index: u64, place: LogPosition) {
-        if self.places.is_empty() || index != self.next() {
-            self.places.clear();
+    pub(super) fn push(&mut self, index: u64, position: LogPosition) {
+        if self.positions.is_empty() || index != self.next() {
+            self.positions.clear();
             self.first = index;
         }
-        self.places.push_back(place);
+        self.positions.push_back(position);
     }
 
     pub(super) fn truncate(&mut self, from: u64) {
-        self.places.truncate(usize::try_from(from.saturating_sub(self.first)).unwrap_or(usize::MAX));
+        self.positions.truncate(usize::try_from(from.saturating_sub(self.first)).unwrap_or(usize::MAX));
     }
 
     pub(super) fn purge(&mut self, upto: u64) {
-        while self.first <= upto && self.places.pop_front().is_some() {
+        while self.first <= upto && self.positions.pop_front().is_some() {
             self.first += 1;
         }
     }
@@ -174,14 +174,15 @@ impl Shared {
         let mut found = Vec::new();
         let mut buffer = Vec::new();
         for n in from.max(index.first)..to {
-            let place = index.place(n).ok_or_else(|| Fault::corrupted(format!("entry {n} is missing")))?;
-            buffer.resize(RECORD_HEAD + place.bytes as usize, 0);
-            index.ring.read(&self.backend, place.at, &mut buffer)?;
+            let position =
+                index.position(n).ok_or_else(|| Fault::corrupted(format!("entry {n} is missing")))?;
+            buffer.resize(RECORD_HEAD + position.bytes as usize, 0);
+            index.ring.read(&self.backend, position.at, &mut buffer)?;
             let (head, payload) = buffer.split_at(RECORD_HEAD);
-            if head[4..] != checksum(place.chain, place.at, payload).to_le_bytes() {
+            if head[4..] != checksum(position.chain, position.at, payload).to_le_bytes() {
                 return Err(Fault::corrupted(format!("entry {n} is damaged")));
             }
-            found.push(super::replay::entry(payload)?.1);
+            found.push(super::replay::decode_entry(payload)?.1);
         }
         Ok(found)
     }
@@ -191,7 +192,7 @@ impl Shared {
 #[derive(Debug)]
 pub(super) struct Wal {
     pub(super) shared: Arc<Shared>,
-    pub(super) marks: Marks,
+    pub(super) hard_state: HardState,
     /// Where the next record goes.
     pub(super) head: u64,
     /// Checksum of the last record.
@@ -201,11 +202,11 @@ pub(super) struct Wal {
     /// Checksum of the record before that.
     pub(super) tail_chain: u32,
     /// Number of the newest header.
-    pub(super) number: u64,
+    pub(super) header_sequence: u64,
     /// A larger ring that a header on the disk may name already, although moving there failed.
     attempted: Option<Ring>,
     /// Up to which position the ring has its place on the disk; none where that is not cared for.
-    prepared: Option<u64>,
+    preallocated: Option<u64>,
     /// Kept for its space.
     buffer: Vec<u8>,
 }
@@ -222,7 +223,7 @@ pub(super) struct Batch<'a> {
     wal: &'a mut Wal,
     buffer: Vec<u8>,
     changes: Vec<WalChange>,
-    marks: Marks,
+    hard_state: HardState,
     chain: u32,
 }
 
@@ -242,34 +243,34 @@ impl Wal {
     /// Opens the log, or makes it. What a crash left of a commit is forgotten.
     pub(super) fn open(source: Source) -> Result<Self, Fault> {
         let is_file = matches!(source, Source::File(_) | Source::Unsynced(_));
-        let ring_bytes = if is_file { RING_BYTES } else { RING_BYTES_ELSEWHERE };
-        let (backend, made) = source.open().map_err(io_fault)?;
+        let ring_bytes = if is_file { RING_BYTES } else { RING_BYTES_NON_FILE };
+        let (backend, staged) = source.open().map_err(io_fault)?;
         let mut wal = match backend.len().map_err(io_fault)? {
             0 => Self::create(backend, ring_bytes)?,
             _ => super::replay::open(backend, ring_bytes)?,
         };
-        if let Some(made) = made {
-            made.finish().map_err(io_fault)?;
+        if let Some(staged) = staged {
+            staged.finish().map_err(io_fault)?;
         }
         // Later laps, and rings that took over from another, write where something was.
         let is_first_lap = wal.shared.index.read().ring.start == RINGS_BEGIN && wal.head < ring_bytes;
-        wal.prepared = (is_file && is_first_lap).then_some(wal.head);
+        wal.preallocated = (is_file && is_first_lap).then_some(wal.head);
         Ok(wal)
     }
 
-    pub(super) fn new(backend: SharedBackend, ring: Ring, marks: Marks) -> Self {
-        let index = Index { ring, first: 0, places: VecDeque::new() };
+    pub(super) fn new(backend: SharedBackend, ring: Ring, hard_state: HardState) -> Self {
+        let index = Index { ring, first: 0, positions: VecDeque::new() };
         let shared = Arc::new(Shared { backend, index: RwLock::new(index) });
         Self {
             shared,
-            marks,
+            hard_state,
             head: 0,
             chain: 0,
             tail: 0,
             tail_chain: 0,
-            number: 0,
+            header_sequence: 0,
             attempted: None,
-            prepared: None,
+            preallocated: None,
             buffer: Vec::new(),
         }
     }
@@ -277,15 +278,15 @@ impl Wal {
     fn create(backend: SharedBackend, ring_bytes: u64) -> Result<Self, Fault> {
         let ring = Ring { start: RINGS_BEGIN, bytes: ring_bytes };
         backend.set_len(ring.end()).map_err(io_fault)?;
-        let mut wal = Self::new(backend, ring, Marks::default());
-        let header = wal.header(ring, 0, 0);
-        let at = (wal.number + 1) % 2 * HEADER_BYTES;
+        let mut wal = Self::new(backend, ring, HardState::default());
+        let header = wal.encode_header(ring, 0, 0);
+        let at = (wal.header_sequence + 1) % 2 * HEADER_BYTES;
         // The file's first bytes come last: only they tell that it is whole.
         wal.backend().write(at, &header).map_err(io_fault)?;
         wal.backend().sync_data().map_err(io_fault)?;
         wal.backend().write(0, &MAGIC).map_err(io_fault)?;
         wal.backend().sync_data().map_err(io_fault)?;
-        wal.number += 1;
+        wal.header_sequence += 1;
         Ok(wal)
     }
 
@@ -297,21 +298,21 @@ impl Wal {
     pub(super) fn batch(&mut self) -> Batch<'_> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
-        let (marks, chain) = (self.marks.clone(), self.chain);
-        Batch { wal: self, buffer, changes: Vec::new(), marks, chain }
+        let (hard_state, chain) = (self.hard_state.clone(), self.chain);
+        Batch { wal: self, buffer, changes: Vec::new(), hard_state, chain }
     }
 
     /// The next header: everything that the records before `tail` said.
-    fn header(&self, ring: Ring, tail: u64, tail_chain: u32) -> Vec<u8> {
+    fn encode_header(&self, ring: Ring, tail: u64, tail_chain: u32) -> Vec<u8> {
         let mut body = Vec::new();
-        for n in [self.number + 1, ring.start, ring.bytes, tail] {
+        for n in [self.header_sequence + 1, ring.start, ring.bytes, tail] {
             put_varint(&mut body, n);
         }
         put_varint(&mut body, tail_chain.into());
         put_varint(&mut body, self.head);
-        put_bytes(&mut body, &self.marks.vote.as_ref().map(codec::encode_vote).unwrap_or_default());
-        put_bytes(&mut body, &codec::encode_log_id(self.marks.committed.as_ref()));
-        put_bytes(&mut body, &codec::encode_log_id(self.marks.purged.as_ref()));
+        put_bytes(&mut body, &self.hard_state.vote.as_ref().map(codec::encode_vote).unwrap_or_default());
+        put_bytes(&mut body, &codec::encode_log_id(self.hard_state.committed.as_ref()));
+        put_bytes(&mut body, &codec::encode_log_id(self.hard_state.purged.as_ref()));
         let mut out = MAGIC.to_vec();
         out.extend_from_slice(&(body.len() as u32).to_le_bytes());
         out.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
@@ -320,42 +321,42 @@ impl Wal {
     }
 
     /// Where the first record that is needed is, and the checksum of the one before it.
-    fn needed_from(&self) -> (u64, u32) {
+    fn live_start(&self) -> (u64, u32) {
         let index = self.shared.index.read();
-        index.places.front().map_or((self.head, self.chain), |place| (place.at, place.chain))
+        index.positions.front().map_or((self.head, self.chain), |position| (position.at, position.chain))
     }
 
     /// Writes the next header, not yet synced. Frees nothing before it is.
     fn write_header(&self, ring: Ring, (tail, chain): (u64, u32)) -> Result<(), Fault> {
-        let at = (self.number + 1) % 2 * HEADER_BYTES;
-        self.backend().write(at, &self.header(ring, tail, chain)).map_err(io_fault)
+        let at = (self.header_sequence + 1) % 2 * HEADER_BYTES;
+        self.backend().write(at, &self.encode_header(ring, tail, chain)).map_err(io_fault)
     }
 
-    fn header_is_durable(&mut self, (tail, chain): (u64, u32)) {
+    fn on_header_synced(&mut self, (tail, chain): (u64, u32)) {
         (self.tail, self.tail_chain) = (tail, chain);
-        self.number += 1;
+        self.header_sequence += 1;
     }
 
     /// Makes room for so many bytes.
-    fn make_room(&mut self, bytes: u64) -> Result<(), Fault> {
+    fn reserve(&mut self, bytes: u64) -> Result<(), Fault> {
         let ring = self.shared.index.read().ring;
         if self.head + bytes - self.tail <= ring.bytes {
             return Ok(());
         }
-        let from = self.needed_from();
+        let from = self.live_start();
         if self.head + bytes - from.0 > ring.bytes {
             return self.grow(ring, from, bytes);
         }
         self.write_header(ring, from)?;
         self.backend().sync_data().map_err(io_fault)?;
-        self.header_is_durable(from);
+        self.on_header_synced(from);
         Ok(())
     }
 
     /// Goes on in a ring that has room for so many bytes more.
     fn grow(&mut self, old: Ring, from: (u64, u32), bytes: u64) -> Result<(), Fault> {
         let needed = self.head - from.0 + bytes;
-        let larger = |start| Ring { start, bytes: (2 * needed.max(old.bytes)).next_multiple_of(RING_STEP) };
+        let larger = |start| Ring { start, bytes: (2 * needed.max(old.bytes)).next_multiple_of(RING_ALIGN) };
         let new = match self.attempted {
             // What is there may be named already; the same is written once more.
             Some(ring) if needed <= ring.bytes => ring,
@@ -385,36 +386,36 @@ impl Wal {
         self.backend().sync_data().map_err(io_fault)?;
         self.write_header(new, from)?;
         self.backend().sync_data().map_err(io_fault)?;
-        self.header_is_durable(from);
+        self.on_header_synced(from);
         self.shared.index.write().ring = new;
         Ok(())
     }
 
     /// Gives the next part of a new ring its place on the disk, between two commits.
-    pub(super) fn prepare(&mut self) {
-        let Some(prepared) = self.prepared else { return };
+    pub(super) fn preallocate(&mut self) {
+        let Some(preallocated) = self.preallocated else { return };
         let ring = self.shared.index.read().ring;
-        let from = prepared.max(self.head);
+        let from = preallocated.max(self.head);
         if ring.start != RINGS_BEGIN || from >= ring.bytes {
-            self.prepared = None;
-        } else if from - self.head < PREPARED_BYTES / 4 {
-            let bytes = PREPARED_BYTES.min(ring.bytes - from);
+            self.preallocated = None;
+        } else if from - self.head < PREALLOCATE_BYTES / 4 {
+            let bytes = PREALLOCATE_BYTES.min(ring.bytes - from);
             // Without it commits take longer, and that is all.
-            let written = self.backend().write_if_possible(ring.start + from, &vec![0; bytes as usize]);
-            self.prepared = written.then_some(from + bytes);
+            let written = self.backend().try_write(ring.start + from, &vec![0; bytes as usize]);
+            self.preallocated = written.then_some(from + bytes);
         }
     }
 
     /// Gives back what is not needed and leaves little to read for the next start. Failing
     /// at that loses nothing.
     pub(super) fn close(&mut self) {
-        let (ring, from) = (self.shared.index.read().ring, self.needed_from());
+        let (ring, from) = (self.shared.index.read().ring, self.live_start());
         if from.0 == self.tail {
             return;
         }
         let written = self.write_header(ring, from);
         match written.and_then(|()| self.backend().sync_data().map_err(io_fault)) {
-            Ok(()) => self.header_is_durable(from),
+            Ok(()) => self.on_header_synced(from),
             Err(fault) => tracing::debug!(%fault, "the log is left as it is"),
         }
     }
@@ -429,30 +430,30 @@ impl Batch<'_> {
         self.buffer.push(kind);
         write(&mut self.buffer);
         let (head, payload) = self.buffer[begin..].split_at_mut(RECORD_HEAD);
-        let place = LogPosition { at, bytes: payload.len() as u32, chain: self.chain };
+        let position = LogPosition { at, bytes: payload.len() as u32, chain: self.chain };
         self.chain = checksum(self.chain, at, payload);
-        head[..4].copy_from_slice(&place.bytes.to_le_bytes());
+        head[..4].copy_from_slice(&position.bytes.to_le_bytes());
         head[4..].copy_from_slice(&self.chain.to_le_bytes());
-        place
+        position
     }
 
     pub(super) fn entry(&mut self, entry: &Entry) {
         let index = entry.log_id.index;
-        let place = self.record(ENTRY, |out| {
+        let position = self.record(ENTRY, |out| {
             put_varint(out, index);
             codec::encode_entry(entry, out);
         });
-        self.changes.push(WalChange::Entry(index, place));
+        self.changes.push(WalChange::Entry(index, position));
     }
 
     pub(super) fn vote(&mut self, vote: &Vote) {
         self.record(VOTE, |out| out.extend_from_slice(&codec::encode_vote(vote)));
-        self.marks.vote = Some(*vote);
+        self.hard_state.vote = Some(*vote);
     }
 
     pub(super) fn committed(&mut self, id: &LogId) {
         self.record(COMMITTED, |out| out.extend_from_slice(&codec::encode_log_id(Some(id))));
-        self.marks.committed = Some(*id);
+        self.hard_state.committed = Some(*id);
     }
 
     /// Removes the entries from this index on.
@@ -464,21 +465,21 @@ impl Batch<'_> {
     /// Removes the entries up to this one.
     pub(super) fn purge(&mut self, upto: &LogId) {
         self.record(PURGED, |out| out.extend_from_slice(&codec::encode_log_id(Some(upto))));
-        self.marks.purged = Some(*upto);
+        self.hard_state.purged = Some(*upto);
         self.changes.push(WalChange::Purge(upto.index));
     }
 
     /// Makes it all durable, or fails and may be done again.
     pub(super) fn commit(self) -> Result<(), Fault> {
-        let Self { wal, buffer, changes, marks, chain } = self;
+        let Self { wal, buffer, changes, hard_state, chain } = self;
         let done = wal.write(&buffer);
         if done.is_ok() {
             wal.head += buffer.len() as u64;
-            (wal.chain, wal.marks) = (chain, marks);
+            (wal.chain, wal.hard_state) = (chain, hard_state);
             let mut index = wal.shared.index.write();
             for change in changes {
                 match change {
-                    WalChange::Entry(n, place) => index.push(n, place),
+                    WalChange::Entry(n, position) => index.push(n, position),
                     WalChange::Truncate(from) => index.truncate(from),
                     WalChange::Purge(upto) => index.purge(upto),
                 }
@@ -493,16 +494,16 @@ impl Batch<'_> {
 
 impl Wal {
     fn write(&mut self, records: &[u8]) -> Result<(), Fault> {
-        self.make_room(records.len() as u64)?;
-        let (ring, from) = (self.shared.index.read().ring, self.needed_from());
-        let frees = from.0 - self.tail >= ring.bytes / FREE_AT;
+        self.reserve(records.len() as u64)?;
+        let (ring, from) = (self.shared.index.read().ring, self.live_start());
+        let frees = from.0 - self.tail >= ring.bytes / RECLAIM_DIVISOR;
         if frees {
             self.write_header(ring, from)?;
         }
         ring.write(self.backend(), self.head, records)?;
         self.backend().sync_data().map_err(io_fault)?;
         if frees {
-            self.header_is_durable(from);
+            self.on_header_synced(from);
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use redb::StorageBackend;
 
 use super::{
     Entry, LogId, Payload, Vote,
-    wal::{Marks, Wal},
+    wal::{HardState, Wal},
 };
 use crate::{
     command::{Command, Proposal},
@@ -19,7 +19,7 @@ use crate::{
 
 /// Storage that keeps what was written since the last sync apart.
 #[derive(Debug, Clone, Default)]
-struct Tape(Arc<Mutex<Inner>>);
+struct FaultyStorage(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -47,7 +47,7 @@ fn put(bytes: &mut [u8], at: u64, data: &[u8]) {
     bytes[at as usize..at as usize + data.len()].copy_from_slice(data);
 }
 
-impl StorageBackend for Tape {
+impl StorageBackend for FaultyStorage {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.lock().now.len() as u64)
     }
@@ -83,7 +83,7 @@ impl StorageBackend for Tape {
     }
 }
 
-impl Tape {
+impl FaultyStorage {
     fn open(&self) -> Result<Wal, Fault> {
         Wal::open(Source::Backend(Box::new(self.clone())))
     }
@@ -118,7 +118,7 @@ fn entry(term: u64, index: u64, bytes: usize) -> Entry {
 /// What should be in the file.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
-    marks: Marks,
+    marks: HardState,
     entries: Vec<(LogId, usize)>,
 }
 
@@ -197,7 +197,7 @@ fn commit(wal: &mut Wal, steps: &[Step]) -> Result<(), Fault> {
 fn held(wal: &Wal) -> Model {
     let (from, to) = {
         let index = wal.shared.index.read();
-        (index.first, if index.places.is_empty() { index.first } else { index.next() })
+        (index.first, if index.positions.is_empty() { index.first } else { index.next() })
     };
     let entries = wal.shared.read(from, to).unwrap();
     let entries = entries.into_iter().map(|found| {
@@ -207,27 +207,27 @@ fn held(wal: &Wal) -> Model {
         assert!(put.value.iter().all(|byte| *byte == *found.log_id.leader_id as u8));
         (found.log_id, put.value.len())
     });
-    Model { marks: wal.marks.clone(), entries: entries.collect() }
+    Model { marks: wal.hard_state.clone(), entries: entries.collect() }
 }
 
 /// One file through many commits, failures and power losses.
-fn life(seed: u64) {
+fn run_seed(seed: u64) {
     let rng = &mut SmallRng::seed_from_u64(seed);
-    let tape = Tape::default();
+    let storage = FaultyStorage::default();
     let mut model = Model::default();
     for term in 1..12 {
-        let mut wal = tape.open().unwrap();
+        let mut wal = storage.open().unwrap();
         assert_eq!(held(&wal), model, "seed {seed}, start {term}");
         let mut doubt = Vec::new();
         for _ in 0..rng.random_range(1..60) {
             let steps = model.steps(rng, term);
             if rng.random_bool(0.1) {
-                tape.0.lock().left = Some(rng.random_range(0..4));
+                storage.0.lock().left = Some(rng.random_range(0..4));
             }
             let mut done = commit(&mut wal, &steps);
             if done.is_err() && rng.random_bool(0.7) {
                 // The disk takes writes again; then it is done again, and nothing else before.
-                tape.0.lock().left = None;
+                storage.0.lock().left = None;
                 done = commit(&mut wal, &steps);
                 assert!(done.is_ok(), "seed {seed}");
             }
@@ -239,12 +239,12 @@ fn life(seed: u64) {
         }
         assert_eq!(held(&wal), model, "seed {seed}, before the end of start {term}");
         if doubt.is_empty() && rng.random_bool(0.3) {
-            tape.0.lock().left = None;
+            storage.0.lock().left = None;
             wal.close();
         }
-        tape.crash(rng);
+        storage.crash(rng);
         // Of a commit that failed, a first part may be there.
-        let found = held(&tape.open().unwrap());
+        let found = held(&storage.open().unwrap());
         while found != model && !doubt.is_empty() {
             model.apply(&doubt.remove(0));
         }
@@ -255,15 +255,15 @@ fn life(seed: u64) {
 #[test]
 fn what_was_committed_is_there_after_any_power_loss() {
     for seed in 0..300 {
-        life(seed);
+        run_seed(seed);
     }
 }
 
 #[test]
 fn a_ring_wraps_without_growing_and_grows_when_it_must() {
-    let tape = Tape::default();
-    let mut wal = tape.open().unwrap();
-    let length = tape.len().unwrap();
+    let storage = FaultyStorage::default();
+    let mut wal = storage.open().unwrap();
+    let length = storage.len().unwrap();
     for index in 0..2_000 {
         let mut steps = vec![Step::Entry(LogId::new_term_index(1, index), 1_000)];
         if index >= 20 {
@@ -271,36 +271,36 @@ fn a_ring_wraps_without_growing_and_grows_when_it_must() {
         }
         commit(&mut wal, &steps).unwrap();
     }
-    assert_eq!(tape.len().unwrap(), length, "2 MB went through 128 KiB");
+    assert_eq!(storage.len().unwrap(), length, "2 MB went through 128 KiB");
     assert_eq!(held(&wal).entries.len(), 20);
     for index in 2_000..3_000 {
         commit(&mut wal, &[Step::Entry(LogId::new_term_index(1, index), 1_000)]).unwrap();
     }
-    assert!(tape.len().unwrap() > 1_000_000);
+    assert!(storage.len().unwrap() > 1_000_000);
     let model = held(&wal);
     assert_eq!(model.entries.len(), 1_020);
     drop(wal);
-    let mut wal = tape.open().unwrap();
+    let mut wal = storage.open().unwrap();
     assert_eq!(held(&wal), model);
     commit(&mut wal, &[Step::Purge(LogId::new_term_index(1, 2_990))]).unwrap();
     let model = held(&wal);
     drop(wal);
-    assert_eq!(held(&tape.open().unwrap()), model);
-    assert_eq!(tape.len().unwrap(), length, "it is small again");
+    assert_eq!(held(&storage.open().unwrap()), model);
+    assert_eq!(storage.len().unwrap(), length, "it is small again");
 }
 
 #[test]
 fn damage_is_told_apart_from_an_unfinished_commit() {
-    let tape = Tape::default();
-    let mut wal = tape.open().unwrap();
+    let storage = FaultyStorage::default();
+    let mut wal = storage.open().unwrap();
     for index in 0..10 {
         commit(&mut wal, &[Step::Entry(LogId::new_term_index(1, index), 100)]).unwrap();
     }
-    let whole = tape.0.lock().now.clone();
+    let whole = storage.0.lock().now.clone();
     let open = |bytes: Vec<u8>| {
-        let tape = Tape::default();
-        tape.0.lock().now = bytes;
-        tape.open().map(|wal| held(&wal).entries.len())
+        let storage = FaultyStorage::default();
+        storage.0.lock().now = bytes;
+        storage.open().map(|wal| held(&wal).entries.len())
     };
     assert_eq!(open(whole.clone()).unwrap(), 10);
     let last = whole.iter().rposition(|byte| *byte != 0).unwrap();

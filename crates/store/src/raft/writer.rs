@@ -66,7 +66,7 @@ pub(super) enum Writer {
 pub(super) struct Inline {
     committer: Committer,
     /// What the disk refused, and what came after.
-    waiting: VecDeque<Job>,
+    pending: VecDeque<Job>,
 }
 
 /// Writes batches of jobs to the file.
@@ -90,16 +90,16 @@ impl Writer {
         if inline {
             return Ok(Self::Inline(Mutex::new(Some(Box::new(Inline {
                 committer,
-                waiting: VecDeque::new(),
+                pending: VecDeque::new(),
             })))));
         }
-        committer.wal.backend().be_patient(committer.disk_health.clone(), DiskFile::Log);
+        committer.wal.backend().enable_retries(committer.disk_health.clone(), DiskFile::Log);
         let shared = Arc::new(Shared { queue: Mutex::default(), wake: Condvar::new() });
         let queue = shared.clone();
         let thread = thread::Builder::new().name("store-log".into()).spawn(move || {
-            while let Some((jobs, committed)) = queue.next() {
+            while let Some((jobs, committed)) = queue.next_batch() {
                 committer.commit(jobs, committed);
-                committer.wal.prepare();
+                committer.wal.preallocate();
             }
             committer.wal.close();
         })?;
@@ -135,7 +135,7 @@ impl Writer {
     }
 
     /// Notes the commit index, to be written when something else is.
-    pub(super) fn note_committed(&self, committed: Option<LogId>) {
+    pub(super) fn set_committed(&self, committed: Option<LogId>) {
         if let Self::Thread { shared, .. } = self {
             shared.queue.lock().committed = committed;
         }
@@ -157,7 +157,7 @@ impl Writer {
                 if let Some(mut inline) = inline.lock().take() {
                     inline.run();
                     inline.committer.wal.close();
-                    for job in inline.waiting {
+                    for job in inline.pending {
                         job.finish(Err(io::Error::other("the log is closed")));
                     }
                 }
@@ -175,7 +175,7 @@ impl Drop for Writer {
 impl Shared {
     /// Waits for jobs and takes them, or as many as one commit may hold; `None` when closed
     /// and done.
-    fn next(&self) -> Option<(VecDeque<Job>, Option<LogId>)> {
+    fn next_batch(&self) -> Option<(VecDeque<Job>, Option<LogId>)> {
         let mut queue = self.queue.lock();
         loop {
             if !queue.jobs.is_empty() {
@@ -202,27 +202,27 @@ impl Shared {
 
 impl Inline {
     fn push(&mut self, job: Job) {
-        let refused = !self.waiting.is_empty();
-        self.waiting.push_back(job);
-        if !refused {
+        let is_stalled = !self.pending.is_empty();
+        self.pending.push_back(job);
+        if !is_stalled {
             self.run();
         }
     }
 
     /// Does what waits, in one commit, if the disk allows it.
     fn run(&mut self) {
-        if self.waiting.is_empty() {
+        if self.pending.is_empty() {
             return;
         }
         let disk_health = self.committer.disk_health.clone();
-        let (committer, waiting) = (&mut self.committer, &self.waiting);
+        let (committer, pending) = (&mut self.committer, &self.pending);
         let done = match &committer.failed {
             Some(_) => Ok(()),
-            None => disk_health.attempt(DiskFile::Log, || committer.write(waiting, None), || Ok(())),
+            None => disk_health.try_once(DiskFile::Log, || committer.write(pending, None), || Ok(())),
         };
         match done {
             Err(_) if disk_health.has_error(DiskFile::Log) => {}
-            done => self.committer.finish(std::mem::take(&mut self.waiting), done),
+            done => self.committer.finish(std::mem::take(&mut self.pending), done),
         }
     }
 }
@@ -242,7 +242,7 @@ impl Committer {
         for job in jobs {
             job.finish(match &self.failed {
                 None => Ok(()),
-                Some(why) => Err(io::Error::other(why.clone())),
+                Some(reason) => Err(io::Error::other(reason.clone())),
             });
         }
     }

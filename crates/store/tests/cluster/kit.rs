@@ -21,7 +21,7 @@ use tokio::{
 };
 
 /// Longest time that something expected takes.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 type Incoming = mpsc::Sender<Box<dyn PeerStream>>;
 /// Pairs of members that do not hear each other.
@@ -358,9 +358,9 @@ pub async fn get(kv: &Embedded, key: &str) -> Result<Option<String>, Error> {
 
 /// Waits for a condition.
 pub async fn until(mut condition: impl AsyncFnMut() -> bool) {
-    let patience = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition().await {
-        assert!(Instant::now() < patience, "it never came");
+        assert!(Instant::now() < deadline, "it never came");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

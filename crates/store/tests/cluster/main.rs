@@ -23,9 +23,9 @@ fn watch(from: i64) -> WatchRequest {
 }
 
 /// Reads revisions `from..=to` from a watch: each once, in order.
-async fn sees(stream: &mut WatchStream, from: i64, to: i64) {
+async fn expect_revisions(stream: &mut WatchStream, from: i64, to: i64) {
     for expected in from..=to {
-        let message = tokio::time::timeout(kit::PATIENCE, stream.recv()).await.unwrap();
+        let message = tokio::time::timeout(kit::TIMEOUT, stream.recv()).await.unwrap();
         let Some(Ok(WatchMessage::Events { revision, .. })) = message else { panic!("{message:?}") };
         assert_eq!(revision, expected);
     }
@@ -52,7 +52,7 @@ async fn three_masters_over_tls_are_one_store() {
         }
     }
     for stream in &mut streams {
-        sees(stream, 2, last).await;
+        expect_revisions(stream, 2, last).await;
     }
     let ids: Vec<_> = cluster.members.values().map(|member| member.cluster_id()).collect();
     assert!(ids[0] != 0 && ids.iter().all(|id| *id == ids[0]));
@@ -82,14 +82,14 @@ async fn writes_resume_soon_after_the_leader_is_killed() {
         assert!(took < Duration::from_millis(1_500), "it took {took:?}");
         assert_eq!(get(&writer, "/before").await.unwrap().unwrap(), round.to_string());
         let back = cluster.reopen(leader).await;
-        back.ready(kit::PATIENCE).await.unwrap();
+        back.ready(kit::TIMEOUT).await.unwrap();
         assert_eq!(get(&back, "/after").await.unwrap().unwrap(), round.to_string());
     }
     cluster.stop().await;
 }
 
 /// Writes through a member until told to stop; every write must succeed.
-async fn write_on(kv: Arc<Embedded>, name: String, stop: Arc<AtomicBool>, count: Arc<AtomicUsize>) {
+async fn write_loop(kv: Arc<Embedded>, name: String, stop: Arc<AtomicBool>, count: Arc<AtomicUsize>) {
     let mut i = 0;
     while !stop.load(Ordering::Relaxed) {
         put(&kv, &name, &i.to_string()).await.unwrap_or_else(|e| panic!("write {i} of {name}: {e}"));
@@ -107,7 +107,7 @@ async fn a_clean_stop_of_the_leader_fails_no_write() {
     let followers = cluster.members.iter().filter(|(id, _)| **id != leader);
     let writers: Vec<_> = followers
         .flat_map(|(id, member)| (0..4).map(move |n| (format!("/{id}/{n}"), member.clone())))
-        .map(|(name, kv)| tokio::spawn(write_on(kv, name, stop.clone(), count.clone())))
+        .map(|(name, kv)| tokio::spawn(write_loop(kv, name, stop.clone(), count.clone())))
         .collect();
     until(async || count.load(Ordering::Relaxed) > 200).await;
     let stopping = Instant::now();
@@ -153,7 +153,7 @@ async fn a_minority_refuses_and_rejoins() {
     let majority = cluster.members[&others[0]].clone();
     put(&majority, "/a", "2").await.unwrap();
     cluster.fabric.heal();
-    alone.ready(kit::PATIENCE).await.unwrap();
+    alone.ready(kit::TIMEOUT).await.unwrap();
     assert_eq!(get(&alone, "/a").await.unwrap().unwrap(), "2");
     assert_eq!(get(&alone, "/lost").await.unwrap(), None, "what was refused did not happen");
     put(&alone, "/a", "3").await.unwrap();
@@ -167,7 +167,7 @@ async fn a_minority_refuses_and_rejoins() {
     cluster.fabric.partition(&[follower], &rest);
     tokio::time::sleep(Duration::from_secs(2)).await;
     cluster.fabric.heal();
-    cluster.members[&follower].ready(kit::PATIENCE).await.unwrap();
+    cluster.members[&follower].ready(kit::TIMEOUT).await.unwrap();
     assert_eq!((cluster.leader().await, cluster.members[&leader].term()), (leader, term));
     cluster.stop().await;
 }
@@ -206,7 +206,7 @@ async fn a_restart_of_all_recovers_by_itself() {
             cluster.reopen(id).await;
         }
         for member in cluster.members.values() {
-            member.ready(kit::PATIENCE).await.unwrap();
+            member.ready(kit::TIMEOUT).await.unwrap();
             assert_eq!(member.status().await.unwrap().revision, last);
             assert_eq!(get(member, "/49").await.unwrap().unwrap(), round.to_string());
         }
@@ -227,10 +227,10 @@ async fn a_member_that_was_away_catches_up_from_the_log() {
     let last = futures::future::join_all(puts).await.into_iter().max().unwrap();
     let back = cluster.reopen(away).await;
     let mut stream = back.watch(watch(begin)).await.unwrap();
-    back.ready(kit::PATIENCE).await.unwrap();
+    back.ready(kit::TIMEOUT).await.unwrap();
     assert_eq!(back.status().await.unwrap().revision, last);
     // A snapshot would have ended the watch.
-    sees(&mut stream, begin, last).await;
+    expect_revisions(&mut stream, begin, last).await;
     drop(back);
     cluster.stop().await;
 }
@@ -264,16 +264,16 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
                 async move { progress.wait_for(|progress| progress.snapshot_bytes > 0).await.is_ok() },
             );
         cluster.fabric.heal();
-        assert!(tokio::time::timeout(kit::PATIENCE, &mut arriving).await.unwrap().unwrap());
+        assert!(tokio::time::timeout(kit::TIMEOUT, &mut arriving).await.unwrap().unwrap());
         let behind = cluster.members[&away].clone();
-        behind.ready(kit::PATIENCE).await.unwrap();
+        behind.ready(kit::TIMEOUT).await.unwrap();
         assert_eq!(behind.status().await.unwrap().revision, revision);
         let range = |serializable| RangeRequest { serializable, ..RangeRequest::new(KeyRange::prefix("/")) };
         let (here, there) =
             (behind.range(range(true)).await.unwrap(), writer.range(range(false)).await.unwrap());
         assert_eq!(here, there);
         let mut stream = behind.watch(watch(revision - 20)).await.unwrap();
-        sees(&mut stream, revision - 20, revision).await;
+        expect_revisions(&mut stream, revision - 20, revision).await;
         // It can lead with what it got.
         writer.move_leader(away).await.unwrap();
         put(&writer, "/after", "1").await.unwrap();
@@ -283,7 +283,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         if disk == Disk::Files {
             cluster.kill(away).await;
             let back = cluster.reopen(away).await;
-            back.ready(kit::PATIENCE).await.unwrap();
+            back.ready(kit::TIMEOUT).await.unwrap();
             assert_eq!(get(&back, "/after").await.unwrap().unwrap(), "1");
         }
         cluster.stop().await;
@@ -344,7 +344,7 @@ async fn members_come_and_go() {
     cluster.kill(follower).await;
     let refused = until_refused(&cluster.members[&leader], leader).await;
     assert!(matches!(refused, Error::NotEnoughStarted | Error::NoLeader), "{refused}");
-    cluster.reopen(follower).await.ready(kit::PATIENCE).await.unwrap();
+    cluster.reopen(follower).await.ready(kit::TIMEOUT).await.unwrap();
     cluster.stop().await;
 }
 
@@ -404,7 +404,7 @@ async fn leases_keep_their_time_when_the_leader_changes() {
     assert_eq!(kv.lease_keep_alive(kept).await.unwrap().ttl_s, 100);
     let mut stream = kv.watch(watch(0)).await.unwrap();
     cluster.clock.advance(Duration::from_secs(42));
-    let message = tokio::time::timeout(kit::PATIENCE, stream.recv()).await.unwrap();
+    let message = tokio::time::timeout(kit::TIMEOUT, stream.recv()).await.unwrap();
     let Some(Ok(WatchMessage::Events { events, .. })) = message else { panic!("{message:?}") };
     assert_eq!(events[0].kv.key, "/lease");
     assert_eq!(kv.lease_keep_alive(lease).await, Err(Error::LeaseNotFound));
@@ -433,24 +433,24 @@ async fn a_lease_forgets_little_when_the_leader_dies() {
 }
 
 /// What happens, and when, in a time of its own.
-async fn story(seed: u64) -> Vec<String> {
+async fn run_scenario(seed: u64) -> Vec<String> {
     let begin = Instant::now();
-    let mut told = Vec::new();
+    let mut trace = Vec::new();
     let mut cluster = Cluster::start_seeded(3, seed).await;
     for round in 0..3 {
         let leader = cluster.leader().await;
-        told.push(format!("{:?} {leader} leads in term {}", begin.elapsed(), cluster.any().term()));
+        trace.push(format!("{:?} {leader} leads in term {}", begin.elapsed(), cluster.any().term()));
         let others: Vec<u64> = cluster.members.keys().copied().filter(|id| *id != leader).collect();
         cluster.fabric.partition(&[leader], &others);
         let writer = cluster.members[&others[round % 2]].clone();
         while put(&writer, "/a", &round.to_string()).await.is_err() {}
-        told.push(format!("{:?} written", begin.elapsed()));
+        trace.push(format!("{:?} written", begin.elapsed()));
         cluster.fabric.heal();
-        cluster.members[&leader].ready(kit::PATIENCE).await.unwrap();
-        told.push(format!("{:?} healed", begin.elapsed()));
+        cluster.members[&leader].ready(kit::TIMEOUT).await.unwrap();
+        trace.push(format!("{:?} healed", begin.elapsed()));
     }
     cluster.stop().await;
-    told
+    trace
 }
 
 /// Simulations rest on this: one thread, a seed, and nothing else decides.
@@ -459,7 +459,7 @@ fn a_seed_replays_exactly() {
     let run = |seed| {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().start_paused(true).build().unwrap();
-        runtime.block_on(story(seed))
+        runtime.block_on(run_scenario(seed))
     };
     let stories: Vec<_> = (1..=4).map(|seed| (run(seed), run(seed))).collect();
     for (one, again) in &stories {

@@ -18,9 +18,9 @@ use crate::{
 };
 
 /// How long a client waits for an answer.
-const PATIENCE: Duration = Duration::from_millis(2_500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Places of keys that writers fight for.
-const PLACES: usize = 5;
+const KEY_SLOTS: usize = 5;
 /// Calls after which a place gets a fresh key, so that checking stays cheap.
 const CALLS_PER_KEY: usize = 40;
 /// Longest life of a lease, in seconds.
@@ -52,9 +52,9 @@ impl Client {
 
     /// A key that others use, too.
     fn key(&mut self) -> String {
-        let place = self.rng.random_range(0..PLACES);
-        let epoch = self.world.with_history(|history| history.calls.len()) / (PLACES * CALLS_PER_KEY);
-        format!("r/{place}.{epoch}")
+        let slot = self.rng.random_range(0..KEY_SLOTS);
+        let epoch = self.world.with_history(|history| history.calls.len()) / (KEY_SLOTS * CALLS_PER_KEY);
+        format!("r/{slot}.{epoch}")
     }
 
     /// A member that serves.
@@ -76,7 +76,7 @@ impl Client {
         while self.is_on() {
             if let Some(node) = self.pick() {
                 let act = self.act();
-                ask(&self.world, &node, act).await;
+                invoke(&self.world, &node, act).await;
             }
             self.pause(60).await;
         }
@@ -111,8 +111,8 @@ impl Client {
     fn swap(&mut self) -> Act {
         let key = self.key();
         let expect = self.world.with_history(|history| {
-            let mut told = history.revisions.values().rev().flat_map(|told| &told.events);
-            let last = told.find(|event| event.kv.key == key.as_bytes());
+            let mut reported = history.revisions.values().rev().flat_map(|reported| &reported.events);
+            let last = reported.find(|event| event.kv.key == key.as_bytes());
             last.filter(|event| !event.kv.value.is_empty())
                 .map(|event| String::from_utf8_lossy(&event.kv.value).into_owned())
         });
@@ -128,7 +128,7 @@ impl Client {
                 self.pause(100).await;
                 continue;
             };
-            let granted = ask(&self.world, &node, Act::Grant { id, ttl_s }).await;
+            let granted = invoke(&self.world, &node, Act::Grant { id, ttl_s }).await;
             if !matches!(granted, Outcome::Done { .. }) {
                 continue;
             }
@@ -143,13 +143,13 @@ impl Client {
                     let key = format!("l/{id}/{}", self.rng.random_range(0..3));
                     Act::Put { key, value: self.value(), lease: id }
                 };
-                ask(&self.world, &node, act).await;
+                invoke(&self.world, &node, act).await;
                 self.pause(500).await;
             }
             if self.rng.random_bool(0.3)
                 && let Some(node) = self.pick()
             {
-                ask(&self.world, &node, Act::Revoke { id }).await;
+                invoke(&self.world, &node, Act::Revoke { id }).await;
             }
             self.pause(200).await;
         }
@@ -181,7 +181,7 @@ impl Client {
     /// Follows one watch until it ends, until it told enough, or until the end of all.
     async fn follow(&mut self, node: &Rc<Node>, range: KeyRange, start: i64, messages: u32) {
         let site = node.site();
-        let opened = timeout(PATIENCE, node.watch(range.clone(), start)).await;
+        let opened = timeout(REQUEST_TIMEOUT, node.watch(range.clone(), start)).await;
         let Ok(Some(Ok(mut stream))) = opened else { return };
         let watch = self.world.watch(site, range, start);
         for _ in 0..messages {
@@ -219,11 +219,11 @@ async fn next(world: &World, stream: &mut WatchStream) -> Option<Result<WatchMes
 }
 
 /// Asks a member, and notes the answer.
-pub(crate) async fn ask(world: &World, node: &Node, act: Act) -> Outcome {
+pub(crate) async fn invoke(world: &World, node: &Node, act: Act) -> Outcome {
     let call = world.begin(node.site(), act.clone());
     let is_read = matches!(act, Act::Read { .. });
-    let asked = node.on(move |store| Box::pin(async move { perform(&*store, &act).await }));
-    let outcome = match timeout(PATIENCE, asked).await {
+    let request = node.with_store(move |store| Box::pin(async move { perform(&*store, &act).await }));
+    let outcome = match timeout(REQUEST_TIMEOUT, request).await {
         Ok(Some(outcome)) => outcome,
         _ if is_read => Outcome::Refused(Error::Timeout),
         _ => Outcome::Unknown,

@@ -12,7 +12,7 @@ use coracle_store::clock::Clock;
 use futures::future::BoxFuture;
 
 /// How often a sleeper looks whether its clock jumped.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The simulation's own time, which it moves step by step.
 #[derive(Debug, Clone, Default)]
@@ -67,7 +67,7 @@ impl Clock for SimClock {
                 if left.is_zero() {
                     return;
                 }
-                tokio::time::sleep(left.clamp(Duration::from_millis(1), LOOK)).await;
+                tokio::time::sleep(left.clamp(Duration::from_millis(1), POLL_INTERVAL)).await;
             }
         })
     }

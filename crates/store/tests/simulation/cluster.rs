@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    clients::ask,
+    clients::invoke,
     node::Node,
     support::{
         entropy::mix,
@@ -18,17 +18,19 @@ use crate::{
 };
 
 /// How long one request about members may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two tries.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long putting the cluster together may take, and every step of its recovery.
-const RECOVERY: Duration = Duration::from_secs(40);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Makes a cluster of the first `masters` machines.
 pub(crate) async fn assemble(world: &Rc<World>, masters: usize) {
     let first = world.nodes[0].clone();
     for node in &world.nodes[1..masters] {
-        if !add(world, &first, node, RECOVERY).await || !promote(world, &first, node, RECOVERY).await {
+        if !add(world, &first, node, RECOVERY_TIMEOUT).await
+            || !promote(world, &first, node, RECOVERY_TIMEOUT).await
+        {
             return world.fail(format!("{} does not become a master", node.host));
         }
     }
@@ -39,18 +41,18 @@ async fn add(world: &World, by: &Node, node: &Node, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
     while Instant::now() < deadline {
         let (id, host, address) = (node.member.get(), node.host.clone(), node.address());
-        let added = by.on(move |store| {
+        let added = by.with_store(move |store| {
             Box::pin(
                 async move { store.member_add(Some(id), &host, &address).await.map_err(|e| e.to_string()) },
             )
         });
-        let added = timeout(PATIENCE, added).await.ok().flatten();
+        let added = timeout(REQUEST_TIMEOUT, added).await.ok().flatten();
         world.note(format_args!("add {} by {}: {added:?}", node.host, by.host));
         // An earlier try may have done it.
         if is_member(world, node.member.get()).await == Some(true) {
             return true;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
     false
 }
@@ -59,16 +61,16 @@ async fn promote(world: &World, by: &Node, node: &Node, limit: Duration) -> bool
     let deadline = Instant::now() + limit;
     while Instant::now() < deadline {
         let id = node.member.get();
-        let promoted = by.on(move |store| {
+        let promoted = by.with_store(move |store| {
             Box::pin(async move { store.member_promote(id).await.map_err(|e| e.to_string()) })
         });
-        let promoted = timeout(PATIENCE, promoted).await.ok().flatten();
+        let promoted = timeout(REQUEST_TIMEOUT, promoted).await.ok().flatten();
         world.note(format_args!("promote {} by {}: {promoted:?}", node.host, by.host));
         if members(world).await.is_some_and(|all| all.iter().any(|member| member.id == id && member.is_voter))
         {
             return true;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
     false
 }
@@ -76,7 +78,7 @@ async fn promote(world: &World, by: &Node, node: &Node, limit: Duration) -> bool
 /// The members, as one knows them that has just made sure that it is up to date.
 async fn members(world: &World) -> Option<Vec<MemberInfo>> {
     for node in world.nodes.iter().filter(|node| node.is_up()) {
-        let asked = node.on(|store| {
+        let request = node.with_store(|store| {
             Box::pin(async move {
                 let up_to_date = store.range(coracle_store::RangeRequest {
                     count_only: true,
@@ -85,7 +87,7 @@ async fn members(world: &World) -> Option<Vec<MemberInfo>> {
                 up_to_date.await.ok().map(|_| store.members())
             })
         });
-        if let Ok(Some(Some(members))) = timeout(PATIENCE, asked).await
+        if let Ok(Some(Some(members))) = timeout(REQUEST_TIMEOUT, request).await
             && !members.is_empty()
         {
             return Some(members);
@@ -100,7 +102,7 @@ async fn is_member(world: &World, id: u64) -> Option<bool> {
 
 /// Replaces members, now and then, while things go wrong: removes one, and adds its machine
 /// again with empty disks as a new member.
-pub(crate) async fn change(world: Rc<World>) {
+pub(crate) async fn replace_members(world: Rc<World>) {
     let mut rng = SmallRng::seed_from_u64(mix(world.seed ^ 0xadd));
     let mut fresh = 100;
     while world.phase.get() == Phase::Faults {
@@ -114,7 +116,7 @@ pub(crate) async fn change(world: Rc<World>) {
         fresh += 1;
         world.orders.borrow_mut().push_back(Order::Replace { node: node.index, member: fresh });
         while node.member.get() != fresh {
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
         rejoin(&world, &mut rng, node).await;
     }
@@ -122,7 +124,7 @@ pub(crate) async fn change(world: Rc<World>) {
 
 /// Removes a member; `true` when it is certain that it is gone, `false` that it stays.
 async fn remove(world: &World, rng: &mut SmallRng, id: u64) -> bool {
-    let deadline = Instant::now() + RECOVERY;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let mut may_happen = false;
     for attempt in 0.. {
         if Instant::now() > deadline || (attempt >= 3 && !may_happen) {
@@ -131,8 +133,8 @@ async fn remove(world: &World, rng: &mut SmallRng, id: u64) -> bool {
         let others: Vec<&Rc<Node>> =
             world.nodes.iter().filter(|node| node.is_up() && node.member.get() != id).collect();
         if let Some(by) = others.choose(rng) {
-            let removed = by.on(move |store| Box::pin(async move { store.member_remove(id).await }));
-            let removed = timeout(PATIENCE, removed).await.ok().flatten();
+            let removed = by.with_store(move |store| Box::pin(async move { store.member_remove(id).await }));
+            let removed = timeout(REQUEST_TIMEOUT, removed).await.ok().flatten();
             world.note(format_args!("remove {id} by {}: {removed:?}", by.host));
             // Every other answer may be that of a removal which is still under way.
             may_happen |= !matches!(removed, Some(Err(Error::NotEnoughStarted)));
@@ -140,14 +142,14 @@ async fn remove(world: &World, rng: &mut SmallRng, id: u64) -> bool {
                 return true;
             }
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
     false
 }
 
 /// Adds a machine's new member and makes it a voter, however long that takes.
 async fn rejoin(world: &World, rng: &mut SmallRng, node: &Node) {
-    let deadline = Instant::now() + 3 * RECOVERY;
+    let deadline = Instant::now() + 3 * RECOVERY_TIMEOUT;
     while Instant::now() < deadline {
         let others: Vec<&Rc<Node>> =
             world.nodes.iter().filter(|other| other.is_up() && other.index != node.index).collect();
@@ -158,7 +160,7 @@ async fn rejoin(world: &World, rng: &mut SmallRng, node: &Node) {
         {
             return;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
     world.fail(format!("{} does not become a member again", node.host));
 }
@@ -171,20 +173,20 @@ pub(crate) async fn recover(world: &Rc<World>) {
             return world.fail(format!("{} does not serve after everything healed", node.host));
         }
     }
-    let Some(end) = quiet(world).await else {
+    let Some(end) = await_lease_expiry(world).await else {
         return world.fail("the cluster does not come to rest after everything healed".into());
     };
     for node in &world.nodes {
-        let deadline = Instant::now() + RECOVERY;
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while node.observed() < end && Instant::now() < deadline {
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
         let everything =
             Act::Read { range: coracle_store::KeyRange::prefix(""), revision: 0, serializable: true };
-        let Outcome::Done { revision, seen, .. } = ask(world, node, everything).await else {
+        let Outcome::Done { revision, seen, .. } = invoke(world, node, everything).await else {
             return world.fail(format!("{} does not tell what it holds", node.host));
         };
-        let hashed = node.on(move |store| Box::pin(async move { store.hash_kv(revision).await }));
+        let hashed = node.with_store(move |store| Box::pin(async move { store.hash_kv(revision).await }));
         let Some(Ok(HashKv { hash, .. })) = hashed.await else {
             return world.fail(format!("{} cannot hash what it holds", node.host));
         };
@@ -195,35 +197,35 @@ pub(crate) async fn recover(world: &Rc<World>) {
 
 /// Waits until a member takes a write.
 async fn serves(world: &World, node: &Node) -> bool {
-    let deadline = Instant::now() + RECOVERY;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let mut tries = 0;
     while Instant::now() < deadline {
         if node.is_up() {
             tries += 1;
             let value = format!("healed-{}-{tries}", node.host);
             let put = Act::Put { key: format!("healed/{}", node.host), value, lease: 0 };
-            if let Outcome::Done { .. } = ask(world, node, put).await {
+            if let Outcome::Done { .. } = invoke(world, node, put).await {
                 return true;
             }
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
     false
 }
 
 /// Waits until no key is attached to a lease, and returns the revision of then.
-async fn quiet(world: &World) -> Option<i64> {
-    let deadline = Instant::now() + RECOVERY;
+async fn await_lease_expiry(world: &World) -> Option<i64> {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while Instant::now() < deadline {
         let everything =
             Act::Read { range: coracle_store::KeyRange::prefix(""), revision: 0, serializable: false };
-        let answer = ask(world, &world.nodes[0], everything).await;
+        let answer = invoke(world, &world.nodes[0], everything).await;
         if let Outcome::Done { revision, seen, .. } = answer
             && seen.iter().all(|kv| kv.lease == 0)
         {
             return Some(revision);
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
     None
 }

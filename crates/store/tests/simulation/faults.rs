@@ -6,13 +6,13 @@ use turmoil::Sim;
 
 use crate::{
     node::{Node, State},
-    support::{disk::Trouble, entropy::mix},
+    support::{disk::DiskFault, entropy::mix},
     world::{Order, World},
 };
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FaultKind {
     /// Some members cannot reach some others, in one direction or both.
     Partition,
     /// Messages get lost, which breaks connections silently.
@@ -33,16 +33,16 @@ pub(crate) enum Kind {
     Disk,
 }
 
-pub(crate) const KINDS: [Kind; 9] = [
-    Kind::Partition,
-    Kind::Loss,
-    Kind::Delay,
-    Kind::Hold,
-    Kind::Crash,
-    Kind::CrashInWrite,
-    Kind::Stop,
-    Kind::Jump,
-    Kind::Disk,
+pub(crate) const KINDS: [FaultKind; 9] = [
+    FaultKind::Partition,
+    FaultKind::Loss,
+    FaultKind::Delay,
+    FaultKind::Hold,
+    FaultKind::Crash,
+    FaultKind::CrashInWrite,
+    FaultKind::Stop,
+    FaultKind::Jump,
+    FaultKind::Disk,
 ];
 
 /// Latency of messages, when nothing delays them.
@@ -50,7 +50,7 @@ pub(crate) const LATENCY_MS: (u64, u64) = (1, 15);
 /// Latency at most when something does.
 const DELAY_MS: u64 = 300;
 /// How long a fault lasts.
-const LASTS_MS: (u64, u64) = (100, 2_500);
+const DURATION_MS: (u64, u64) = (100, 2_500);
 /// Time between two faults.
 const PAUSE_MS: (u64, u64) = (50, 900);
 
@@ -66,14 +66,14 @@ enum Active {
 /// The faults of a run.
 pub(crate) struct Faults {
     rng: SmallRng,
-    kinds: Vec<Kind>,
+    kinds: Vec<FaultKind>,
     next_ms: u64,
     active: Vec<(u64, Active)>,
 }
 
 impl Faults {
     /// A choice of kinds, so that runs differ in more than order.
-    pub(crate) fn new(seed: u64, kinds: &[Kind]) -> Self {
+    pub(crate) fn new(seed: u64, kinds: &[FaultKind]) -> Self {
         let mut rng = SmallRng::seed_from_u64(mix(seed ^ 0xfa17));
         let count = rng.random_range(1..=kinds.len().min(4));
         let kinds = kinds.choose_multiple(&mut rng, count).copied().collect();
@@ -89,14 +89,14 @@ impl Faults {
         if now >= self.next_ms {
             self.next_ms = now + self.rng.random_range(PAUSE_MS.0..=PAUSE_MS.1);
             if let Some(kind) = self.kinds.choose(&mut self.rng).copied() {
-                let until = now + self.rng.random_range(LASTS_MS.0..=LASTS_MS.1);
+                let until = now + self.rng.random_range(DURATION_MS.0..=DURATION_MS.1);
                 self.begin(sim, world, kind, until);
             }
         }
     }
 
     /// What has to be looked after in every phase.
-    pub(crate) fn tend(&mut self, sim: &mut Sim<'_>, world: &World) {
+    pub(crate) fn heal(&mut self, sim: &mut Sim<'_>, world: &World) {
         self.orders(sim, world);
         self.notice_crashes(sim, world, world.time.ms());
         self.end(sim, world, |_| true);
@@ -117,47 +117,47 @@ impl Faults {
         for node in &world.nodes {
             if node.power.is_off() && node.state.get() != State::Down {
                 self.crash(sim, world, node);
-                let until = now + self.rng.random_range(LASTS_MS.0..=LASTS_MS.1);
+                let until = now + self.rng.random_range(DURATION_MS.0..=DURATION_MS.1);
                 self.active.push((until, Active::Down(node.index)));
             }
         }
     }
 
-    fn begin(&mut self, sim: &mut Sim<'_>, world: &World, kind: Kind, until: u64) {
+    fn begin(&mut self, sim: &mut Sim<'_>, world: &World, kind: FaultKind, until: u64) {
         world.note(format_args!("fault {kind:?} until {until}"));
         let node = world.nodes[self.rng.random_range(0..world.nodes.len())].clone();
         match kind {
-            Kind::Partition | Kind::Hold => self.cut(sim, world, kind, until),
-            Kind::Loss => {
+            FaultKind::Partition | FaultKind::Hold => self.cut(sim, world, kind, until),
+            FaultKind::Loss => {
                 sim.set_fail_rate(*[0.002, 0.01, 0.05].choose(&mut self.rng).unwrap_or(&0.01));
                 self.active.push((until, Active::Loss));
             }
-            Kind::Delay => {
+            FaultKind::Delay => {
                 sim.set_max_message_latency(std::time::Duration::from_millis(DELAY_MS));
                 self.active.push((until, Active::Delay));
             }
-            Kind::Crash if self.may_stop(world) && node.is_up() => {
+            FaultKind::Crash if self.may_stop(world) && node.is_up() => {
                 self.crash(sim, world, &node);
                 self.active.push((until, Active::Down(node.index)));
             }
-            Kind::CrashInWrite if self.may_stop(world) && node.is_up() => {
+            FaultKind::CrashInWrite if self.may_stop(world) && node.is_up() => {
                 node.power.off_after(self.rng.random_range(0..40));
             }
-            Kind::Stop if self.may_stop(world) && node.is_up() => {
+            FaultKind::Stop if self.may_stop(world) && node.is_up() => {
                 self.stop(world, &node);
                 self.active.push((until, Active::Down(node.index)));
             }
-            Kind::Crash | Kind::CrashInWrite | Kind::Stop => {}
-            Kind::Jump => node.clock.jump(self.rng.random_range(100..6_000)),
-            Kind::Disk => {
-                let trouble = *Trouble::ALL.choose(&mut self.rng).unwrap_or(&Trouble::Full);
+            FaultKind::Crash | FaultKind::CrashInWrite | FaultKind::Stop => {}
+            FaultKind::Jump => node.clock.jump(self.rng.random_range(100..6_000)),
+            FaultKind::Disk => {
+                let trouble = *DiskFault::ALL.choose(&mut self.rng).unwrap_or(&DiskFault::Full);
                 let disks = node.disks.borrow();
                 let (log, state) = [(true, true), (true, false), (false, true)][self.rng.random_range(0..3)];
                 if log {
-                    disks.0.trouble(trouble);
+                    disks.0.set_fault(trouble);
                 }
                 if state {
-                    disks.1.trouble(trouble);
+                    disks.1.set_fault(trouble);
                 }
                 self.active.push((until, Active::Disk(node.index)));
             }
@@ -171,7 +171,7 @@ impl Faults {
     }
 
     /// Cuts links, or holds what is on them.
-    fn cut(&mut self, sim: &Sim<'_>, world: &World, kind: Kind, until: u64) {
+    fn cut(&mut self, sim: &Sim<'_>, world: &World, kind: FaultKind, until: u64) {
         let hosts: Vec<&str> = world.nodes.iter().map(|node| node.host.as_str()).collect();
         let size = self.rng.random_range(1..hosts.len());
         let group: Vec<&str> = hosts.choose_multiple(&mut self.rng, size).copied().collect();
@@ -182,7 +182,7 @@ impl Faults {
             for outside in hosts.iter().filter(|host| !group.contains(host)) {
                 let (from, to) = if to_group { (*outside, *inside) } else { (*inside, *outside) };
                 match kind {
-                    Kind::Hold => sim.hold(from, to),
+                    FaultKind::Hold => sim.hold(from, to),
                     _ if one_way => sim.partition_oneway(from, to),
                     _ => sim.partition(from, to),
                 }
@@ -241,8 +241,8 @@ impl Faults {
                 Active::Down(index) => self.start(sim, world, &world.nodes[index]),
                 Active::Disk(index) => {
                     let disks = world.nodes[index].disks.borrow();
-                    disks.0.trouble(Trouble::None);
-                    disks.1.trouble(Trouble::None);
+                    disks.0.set_fault(DiskFault::None);
+                    disks.1.set_fault(DiskFault::None);
                 }
             }
         }

@@ -37,24 +37,24 @@ fn seeds() {
 
 #[test]
 fn one_seed() {
-    let report = sweep::isolated(sweep::one(0), |seed| run(seed, &Scenario::draw(seed)));
+    let report = sweep::isolated(sweep::seed_or(0), |seed| run(seed, &Scenario::draw(seed)));
     println!("{}", report.summary);
     println!("{TRACE_LINE}{}", report.trace);
-    for wrong in &report.wrong {
+    for wrong in &report.failures {
         eprintln!("{wrong}");
     }
     assert!(
-        report.wrong.is_empty(),
+        report.failures.is_empty(),
         "{} things are wrong, the first: {}",
-        report.wrong.len(),
-        report.wrong[0]
+        report.failures.len(),
+        report.failures[0]
     );
 }
 
 #[test]
 fn two_runs_of_a_seed_are_the_same() {
     let trace = |seed: u64| {
-        let output = sweep::alone("one_seed", seed);
+        let output = sweep::run_in_subprocess("one_seed", seed);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let line =
             text.lines().find_map(|line| line.split_once(TRACE_LINE)).map(|(_, trace)| trace.to_owned());

@@ -20,7 +20,7 @@ use crate::{
     support::{
         disk::{Disk, Power},
         entropy::mix,
-        history::{Ending, Item, Site},
+        history::{Ending, Incarnation, Item},
     },
     world::World,
 };
@@ -31,7 +31,7 @@ const CACHE_BYTES: usize = 256 * 1024;
 const HEARTBEAT: Duration = Duration::from_millis(50);
 const ELECTION_TIMEOUT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(400));
 /// How long a watch of everything waits before it is opened again.
-const WATCH_AGAIN: Duration = Duration::from_millis(20);
+const REWATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// Something to be done with the store, on its machine.
 type Job = Box<dyn FnOnce(Arc<Embedded>) -> LocalBoxFuture<'static, ()>>;
@@ -87,8 +87,8 @@ impl Node {
         format!("{}:{PORT}", self.host)
     }
 
-    pub(crate) fn site(&self) -> Site {
-        Site { member: self.member.get(), start: self.start.get() }
+    pub(crate) fn site(&self) -> Incarnation {
+        Incarnation { member: self.member.get(), start: self.start.get() }
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -96,9 +96,9 @@ impl Node {
     }
 
     /// Whether a disk is full or broken at the moment.
-    fn has_trouble(&self) -> bool {
+    fn has_disk_fault(&self) -> bool {
         let (log, state) = &*self.disks.borrow();
-        log.has_trouble() || state.has_trouble()
+        log.has_fault() || state.has_fault()
     }
 
     /// Puts empty disks in, for another member.
@@ -111,7 +111,7 @@ impl Node {
 
     /// Does something with the store on its machine; `None` when the machine is not there,
     /// or goes away meanwhile.
-    pub(crate) async fn on<T: 'static>(
+    pub(crate) async fn with_store<T: 'static>(
         &self,
         work: impl FnOnce(Arc<Embedded>) -> LocalBoxFuture<'static, T> + 'static,
     ) -> Option<T> {
@@ -141,7 +141,7 @@ impl Node {
 
     /// Begins a watch; its stream can be read anywhere.
     pub(crate) async fn watch(&self, range: KeyRange, start: i64) -> Option<Result<WatchStream, Error>> {
-        self.on(move |store| {
+        self.with_store(move |store| {
             Box::pin(async move {
                 let request =
                     WatchRequest { start_revision: start, progress_notify: true, ..WatchRequest::new(range) };
@@ -162,7 +162,7 @@ pub(crate) async fn run(world: Rc<World>, index: usize) -> turmoil::Result {
     let store = match Embedded::open(config(&world, &node, net)).await {
         Ok(store) => store,
         Err(e) => {
-            if node.has_trouble() {
+            if node.has_disk_fault() {
                 // Whoever looks after the machine starts it again.
                 node.power.off();
             } else if !node.power.is_off() {
@@ -236,6 +236,6 @@ async fn observe(world: Rc<World>, node: Rc<Node>, store: Arc<Embedded>) {
             Err(Error::Closed | Error::MemberRemoved) => return,
             Err(e) => world.fail(format!("{} refuses a watch: {e}", node.host)),
         }
-        tokio::time::sleep(WATCH_AGAIN).await;
+        tokio::time::sleep(REWATCH_DELAY).await;
     }
 }

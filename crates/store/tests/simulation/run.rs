@@ -12,7 +12,7 @@ use crate::{
     clients::Client,
     clock::TrueTime,
     cluster,
-    faults::{Faults, Kind, LATENCY_MS},
+    faults::{FaultKind, Faults, LATENCY_MS},
     node::{self, Node},
     support::{check, entropy::mix},
     world::{Phase, World},
@@ -21,7 +21,7 @@ use crate::{
 /// Steps of simulated time.
 const TICK: Duration = Duration::from_millis(1);
 /// Longest run, in simulated time. A healthy one takes a tenth of it.
-const LONGEST: Duration = Duration::from_secs(300);
+const DURATION_MAX: Duration = Duration::from_secs(300);
 /// How long things go wrong.
 const FAULTS_MS: (u64, u64) = (3_000, 8_000);
 
@@ -36,14 +36,14 @@ pub(crate) struct Report {
     /// What it was made of, for people.
     pub(crate) summary: String,
     /// Everything that is wrong; empty is good.
-    pub(crate) wrong: Vec<String>,
+    pub(crate) failures: Vec<String>,
 }
 
 /// What a run is made of.
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
     pub(crate) masters: usize,
-    pub(crate) kinds: Vec<Kind>,
+    pub(crate) kinds: Vec<FaultKind>,
     /// Whether members are replaced while things go wrong.
     pub(crate) membership: bool,
 }
@@ -59,7 +59,7 @@ impl Scenario {
 
 /// Runs a seed.
 pub(crate) fn run(seed: u64, scenario: &Scenario) -> Report {
-    let panics = note_panics();
+    let panics = record_panics();
     let mut rng = SmallRng::seed_from_u64(mix(seed));
     let time = TrueTime::default();
     let nodes =
@@ -70,7 +70,7 @@ pub(crate) fn run(seed: u64, scenario: &Scenario) -> Report {
         .rng_seed(mix(seed ^ 0x7e7))
         .epoch(std::time::UNIX_EPOCH + Duration::from_secs(1_700_000_000))
         .tick_duration(TICK)
-        .simulation_duration(LONGEST)
+        .simulation_duration(DURATION_MAX)
         .min_message_latency(Duration::from_millis(LATENCY_MS.0))
         .max_message_latency(Duration::from_millis(LATENCY_MS.1))
         .tcp_capacity(4_096)
@@ -94,11 +94,11 @@ pub(crate) fn run(seed: u64, scenario: &Scenario) -> Report {
                 if time.ms() < end {
                     faults.step(&mut sim, &world);
                 } else {
-                    faults.tend(&mut sim, &world);
+                    faults.heal(&mut sim, &world);
                     world.enter(Phase::Healing);
                 }
             }
-            Phase::Healing | Phase::Done => faults.tend(&mut sim, &world),
+            Phase::Healing | Phase::Done => faults.heal(&mut sim, &world),
         }
         match sim.step() {
             Ok(true) => break Ok(()),
@@ -118,10 +118,10 @@ pub(crate) fn run(seed: u64, scenario: &Scenario) -> Report {
 }
 
 fn report(world: &World, trace: String, elapsed: Duration, panics: &[String]) -> Report {
-    let mut wrong: Vec<String> = panics.iter().map(|panic| format!("panic: {panic}")).collect();
-    wrong.extend(world.failures.borrow().iter().cloned());
+    let mut failures: Vec<String> = panics.iter().map(|panic| format!("panic: {panic}")).collect();
+    failures.extend(world.failures.borrow().iter().cloned());
     let summary = world.with_history(|history| {
-        wrong.extend(check::check(history).iter().map(ToString::to_string));
+        failures.extend(check::check(history).iter().map(ToString::to_string));
         let done = history.calls.iter().filter(|call| call.revision().is_some()).count();
         format!(
             "{} calls, {done} with an answer, {} revisions, {} watches, {} s",
@@ -131,17 +131,17 @@ fn report(world: &World, trace: String, elapsed: Duration, panics: &[String]) ->
             elapsed.as_secs(),
         )
     });
-    Report { trace, summary, wrong }
+    Report { trace, summary, failures }
 }
 
 /// Panics in tasks vanish with the tasks; they are failures all the same.
-fn note_panics() -> Arc<Mutex<Vec<String>>> {
+fn record_panics() -> Arc<Mutex<Vec<String>>> {
     let panics: Arc<Mutex<Vec<String>>> = Arc::default();
-    let noted = panics.clone();
-    let shown = std::panic::take_hook();
+    let recorded = panics.clone();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        noted.lock().unwrap_or_else(PoisonError::into_inner).push(panic.to_string());
-        shown(panic);
+        recorded.lock().unwrap_or_else(PoisonError::into_inner).push(panic.to_string());
+        previous_hook(panic);
     }));
     panics
 }
@@ -161,7 +161,7 @@ async fn clients(world: Rc<World>, scenario: Scenario) -> turmoil::Result {
         working.spawn_local(Client::new(&world, number).lease());
     }
     if scenario.membership {
-        working.spawn_local(cluster::change(world.clone()));
+        working.spawn_local(cluster::replace_members(world.clone()));
     }
     let mut watching = tokio::task::JoinSet::new();
     for number in 21..21 + WATCHERS {

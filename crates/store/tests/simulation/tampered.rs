@@ -6,11 +6,11 @@ use bytes::Bytes;
 use coracle_store::{Error, Event, EventKind, KeyRange, KeyValue};
 
 use crate::support::{
-    check::{Broken, check},
-    history::{Act, Ending, History, Item, Outcome, Site, Survivor, Tick},
+    check::{ViolationKind, check},
+    history::{Act, Ending, History, Incarnation, Item, Outcome, Survivor, Tick},
 };
 
-const SITE: Site = Site { member: 1, start: 1 };
+const SITE: Incarnation = Incarnation { member: 1, start: 1 };
 const LEASE: i64 = 7;
 const LEASE_TTL_S: i64 = 10;
 
@@ -62,7 +62,7 @@ impl Honest {
     }
 
     fn end(&mut self, call: usize, took: bool, seen: Vec<KeyValue>) {
-        let outcome = Outcome::Done { revision: self.revision, took, seen };
+        let outcome = Outcome::Done { revision: self.revision, changed: took, seen };
         self.history.end(call, outcome, vec![self.clock_ms]);
     }
 
@@ -83,7 +83,7 @@ impl Honest {
 
     fn plain(&mut self, act: Act) -> usize {
         let call = self.begin(act);
-        let done = Outcome::Done { revision: 0, took: false, seen: Vec::new() };
+        let done = Outcome::Done { revision: 0, changed: false, seen: Vec::new() };
         self.history.end(call, done, vec![self.clock_ms]);
         call
     }
@@ -93,9 +93,9 @@ impl Honest {
         let watch = self.history.watch(SITE, range.clone(), start);
         self.history.watches[watch].created = created;
         self.history.watches[watch].ending = Ending::Open;
-        for (revision, told) in self.history.revisions.clone().range(start..) {
+        for (revision, reported) in self.history.revisions.clone().range(start..) {
             let events: Vec<Event> =
-                told.events.iter().filter(|event| range.contains(&event.kv.key)).cloned().collect();
+                reported.events.iter().filter(|event| range.contains(&event.kv.key)).cloned().collect();
             if !events.is_empty() {
                 self.history.item(watch, Item::Events { revision: *revision, events });
             }
@@ -165,14 +165,14 @@ fn honest() -> (History, Calls) {
 }
 
 /// What the checker says of the honest history after `spoil`.
-fn verdict(spoil: impl FnOnce(&mut History, &Calls)) -> BTreeSet<Broken> {
+fn verdict(tamper: impl FnOnce(&mut History, &Calls)) -> BTreeSet<ViolationKind> {
     let (mut history, calls) = honest();
-    spoil(&mut history, &calls);
-    check(&history).into_iter().map(|violation| violation.broken).collect()
+    tamper(&mut history, &calls);
+    check(&history).into_iter().map(|violation| violation.kind).collect()
 }
 
 fn answer(history: &mut History, call: usize, revision: i64, took: bool, seen: Vec<KeyValue>) {
-    history.calls[call].outcome = Outcome::Done { revision, took, seen };
+    history.calls[call].outcome = Outcome::Done { revision, changed: took, seen };
 }
 
 /// The key-value that a revision's first event left.
@@ -189,22 +189,22 @@ fn an_honest_history_is_accepted() {
 fn a_lost_write_is_refused() {
     let lost = verdict(|history, calls| {
         // The store gave its revision to something else.
-        let told = history.revisions.get_mut(&3).unwrap();
-        told.events[0].kv.value = Bytes::from_static(b"another");
-        assert!(history.calls[calls.second].took().is_some());
+        let reported = history.revisions.get_mut(&3).unwrap();
+        reported.events[0].kv.value = Bytes::from_static(b"another");
+        assert!(history.calls[calls.second].written_revision().is_some());
     });
-    assert!(lost.contains(&Broken::LostWrite), "{lost:?}");
+    assert!(lost.contains(&ViolationKind::LostWrite), "{lost:?}");
     let cut_off = verdict(|history, calls| answer(history, calls.second, 99, true, Vec::new()));
-    assert!(cut_off.contains(&Broken::LostWrite), "{cut_off:?}");
+    assert!(cut_off.contains(&ViolationKind::LostWrite), "{cut_off:?}");
 }
 
 #[test]
 fn half_a_transaction_is_refused() {
     let half = verdict(|history, calls| {
         drop(history.revisions.get_mut(&6).unwrap().events.pop());
-        assert_eq!(history.calls[calls.both].took(), Some(6));
+        assert_eq!(history.calls[calls.both].written_revision(), Some(6));
     });
-    assert!(half.contains(&Broken::LostWrite), "{half:?}");
+    assert!(half.contains(&ViolationKind::LostWrite), "{half:?}");
 }
 
 #[test]
@@ -213,8 +213,8 @@ fn a_stale_read_is_refused() {
         let old = left(history, 2);
         answer(history, calls.late_read, 3, false, vec![old]);
     });
-    assert!(stale.contains(&Broken::StaleRead), "{stale:?}");
-    assert!(stale.contains(&Broken::NotLinearizable), "without revisions, too: {stale:?}");
+    assert!(stale.contains(&ViolationKind::StaleRead), "{stale:?}");
+    assert!(stale.contains(&ViolationKind::NotLinearizable), "without revisions, too: {stale:?}");
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn a_member_that_goes_back_is_refused() {
         assert_eq!(history.calls[calls.local_read].revision(), Some(6));
         answer(history, calls.local_read, 3, false, Vec::new());
     });
-    assert_eq!(back, BTreeSet::from([Broken::StaleRead]));
+    assert_eq!(back, BTreeSet::from([ViolationKind::StaleRead]));
 }
 
 #[test]
@@ -233,7 +233,10 @@ fn a_read_of_what_never_was_is_refused() {
         kv.value = Bytes::from_static(b"invented");
         answer(history, calls.late_read, 4, false, vec![kv]);
     });
-    assert!(wrong.contains(&Broken::WrongRead) && wrong.contains(&Broken::NotLinearizable), "{wrong:?}");
+    assert!(
+        wrong.contains(&ViolationKind::WrongRead) && wrong.contains(&ViolationKind::NotLinearizable),
+        "{wrong:?}"
+    );
 }
 
 #[test]
@@ -242,13 +245,16 @@ fn a_comparison_that_did_not_hold_is_refused() {
         let Act::Swap { expect, .. } = &mut history.calls[calls.swap].act else { unreachable!() };
         *expect = Some("zero".into());
     });
-    assert!(wrong.contains(&Broken::WrongRead) && wrong.contains(&Broken::NotLinearizable), "{wrong:?}");
+    assert!(
+        wrong.contains(&ViolationKind::WrongRead) && wrong.contains(&ViolationKind::NotLinearizable),
+        "{wrong:?}"
+    );
 }
 
 #[test]
 fn a_repeated_revision_is_refused() {
     let twice = verdict(|history, calls| answer(history, calls.second, 2, true, Vec::new()));
-    assert!(twice.contains(&Broken::RepeatedRevision), "{twice:?}");
+    assert!(twice.contains(&ViolationKind::RepeatedRevision), "{twice:?}");
     let two = verdict(|history, calls| {
         // The write of unknown outcome happened once more.
         let (seen, clocks) = (history.tick(), vec![19_000]);
@@ -258,7 +264,7 @@ fn a_repeated_revision_is_refused() {
         history.revisions.insert(11, crate::support::history::Revision { seen, clocks, events });
         assert_eq!(history.calls[calls.happened].outcome, Outcome::Unknown);
     });
-    assert!(two.contains(&Broken::RepeatedRevision), "{two:?}");
+    assert!(two.contains(&ViolationKind::RepeatedRevision), "{two:?}");
 }
 
 #[test]
@@ -269,7 +275,7 @@ fn a_write_before_its_time_is_refused() {
         history.calls[calls.first].begin = late - 1;
         history.calls[calls.first].end = late;
     });
-    assert!(early.contains(&Broken::OutOfOrder), "{early:?}");
+    assert!(early.contains(&ViolationKind::OutOfOrder), "{early:?}");
 }
 
 #[test]
@@ -277,65 +283,68 @@ fn what_was_refused_or_never_asked_for_must_not_happen() {
     let refused = verdict(|history, calls| {
         history.calls[calls.happened].outcome = Outcome::Refused(Error::NoLeader);
     });
-    assert!(refused.contains(&Broken::Unasked), "{refused:?}");
+    assert!(refused.contains(&ViolationKind::Unasked), "{refused:?}");
     let invented = verdict(|history, calls| {
         let Act::Put { value, .. } = &mut history.calls[calls.happened].act else { unreachable!() };
         *value = "other".into();
     });
-    assert!(invented.contains(&Broken::Unasked), "{invented:?}");
+    assert!(invented.contains(&ViolationKind::Unasked), "{invented:?}");
 }
 
 #[test]
 fn a_watch_out_of_order_is_refused() {
     let swapped = verdict(|history, _| history.watches[0].items.swap(0, 1));
     assert!(
-        swapped.contains(&Broken::WatchMissed) || swapped.contains(&Broken::WatchDisorder),
+        swapped.contains(&ViolationKind::WatchMissed) || swapped.contains(&ViolationKind::WatchDisorder),
         "{swapped:?}"
     );
     let repeated = verdict(|history, _| {
         let item = history.watches[0].items[1].clone();
         history.watches[0].items.insert(1, item);
     });
-    assert_eq!(repeated, BTreeSet::from([Broken::WatchDisorder]));
+    assert_eq!(repeated, BTreeSet::from([ViolationKind::WatchDisorder]));
     let altered = verdict(|history, _| {
         let Item::Events { events, .. } = &mut history.watches[0].items[0].1 else { unreachable!() };
         events[0].kv.value = Bytes::from_static(b"altered");
     });
-    assert_eq!(altered, BTreeSet::from([Broken::WatchDisorder]));
+    assert_eq!(altered, BTreeSet::from([ViolationKind::WatchDisorder]));
 }
 
 #[test]
 fn a_watch_with_a_gap_is_refused() {
     for at in 0..4 {
         let gap = verdict(|history, _| drop(history.watches[0].items.remove(at)));
-        assert_eq!(gap, BTreeSet::from([Broken::WatchMissed]), "item {at}");
+        assert_eq!(gap, BTreeSet::from([ViolationKind::WatchMissed]), "item {at}");
     }
     let ends_early = verdict(|history, _| history.watches[0].items.truncate(2));
-    assert_eq!(ends_early, BTreeSet::from([Broken::WatchMissed]));
+    assert_eq!(ends_early, BTreeSet::from([ViolationKind::WatchMissed]));
     let begins_late = verdict(|history, _| drop(history.watches[1].items.remove(0)));
-    assert_eq!(begins_late, BTreeSet::from([Broken::WatchMissed]));
+    assert_eq!(begins_late, BTreeSet::from([ViolationKind::WatchMissed]));
 }
 
 #[test]
 fn an_early_end_of_a_lease_is_refused() {
     let early = verdict(|history, _| history.revisions.get_mut(&9).unwrap().clocks = vec![18_999]);
-    assert_eq!(early, BTreeSet::from([Broken::EarlyLeaseEnd]));
+    assert_eq!(early, BTreeSet::from([ViolationKind::EarlyLeaseEnd]));
     let not_renewed = verdict(|history, calls| {
         history.calls[calls.renewal].clocks_at_begin = vec![9_500];
     });
-    assert_eq!(not_renewed, BTreeSet::from([Broken::EarlyLeaseEnd]));
+    assert_eq!(not_renewed, BTreeSet::from([ViolationKind::EarlyLeaseEnd]));
     let denied = verdict(|history, calls| {
         history.calls[calls.renewal].outcome = Outcome::Refused(Error::LeaseNotFound);
     });
-    assert_eq!(denied, BTreeSet::from([Broken::EarlyLeaseEnd]));
+    assert_eq!(denied, BTreeSet::from([ViolationKind::EarlyLeaseEnd]));
 }
 
 #[test]
 fn half_an_end_of_a_lease_is_refused() {
     let half = verdict(|history, _| drop(history.revisions.get_mut(&9).unwrap().events.pop()));
-    assert!(half.contains(&Broken::Unasked) && half.contains(&Broken::HalfLeaseEnd), "{half:?}");
+    assert!(
+        half.contains(&ViolationKind::Unasked) && half.contains(&ViolationKind::HalfLeaseEnd),
+        "{half:?}"
+    );
     let never = verdict(|history, _| history.leases_left.push(LEASE));
-    assert_eq!(never, BTreeSet::from([Broken::HalfLeaseEnd]));
+    assert_eq!(never, BTreeSet::from([ViolationKind::HalfLeaseEnd]));
 }
 
 #[test]
@@ -345,21 +354,21 @@ fn members_that_differ_are_refused() {
         events[0].kv.value = Bytes::from_static(b"elsewhere");
         history.observe(3, events, vec![0]);
     });
-    assert_eq!(diverged, BTreeSet::from([Broken::Diverged]));
+    assert_eq!(diverged, BTreeSet::from([ViolationKind::Diverged]));
     let behind = verdict(|history, _| history.survivors[1].revision -= 1);
-    assert_eq!(behind, BTreeSet::from([Broken::NotConverged]));
+    assert_eq!(behind, BTreeSet::from([ViolationKind::NotConverged]));
     let poorer = verdict(|history, _| drop(history.survivors[1].kvs.pop()));
-    assert_eq!(poorer, BTreeSet::from([Broken::NotConverged]));
+    assert_eq!(poorer, BTreeSet::from([ViolationKind::NotConverged]));
     let other_past = verdict(|history, _| history.survivors[1].hash += 1);
-    assert_eq!(other_past, BTreeSet::from([Broken::NotConverged]));
+    assert_eq!(other_past, BTreeSet::from([ViolationKind::NotConverged]));
 }
 
 #[test]
 fn a_gap_in_the_revisions_is_refused() {
     let gap = verdict(|history, _| drop(history.revisions.remove(&5)));
-    assert!(gap.contains(&Broken::Incoherent), "{gap:?}");
+    assert!(gap.contains(&ViolationKind::Incoherent), "{gap:?}");
     let marks = verdict(|history, _| history.revisions.get_mut(&6).unwrap().events[0].kv.version = 9);
-    assert!(marks.contains(&Broken::Incoherent), "{marks:?}");
+    assert!(marks.contains(&ViolationKind::Incoherent), "{marks:?}");
 }
 
 #[test]
@@ -369,5 +378,5 @@ fn a_refusal_without_reason_is_refused() {
         *revision = 4;
         history.calls[calls.late_read].outcome = Outcome::Refused(Error::FutureRevision);
     });
-    assert_eq!(refusal, BTreeSet::from([Broken::WrongRefusal]));
+    assert_eq!(refusal, BTreeSet::from([ViolationKind::WrongRefusal]));
 }

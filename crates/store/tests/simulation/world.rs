@@ -11,7 +11,7 @@ use coracle_store::{Event, KeyRange};
 use crate::{
     clock::TrueTime,
     node::Node,
-    support::history::{Act, CallId, Clocks, Ending, History, Item, Outcome, Site, WatchId},
+    support::history::{Act, CallId, Clocks, Ending, History, Incarnation, Item, Outcome, WatchId},
     trace::Trace,
 };
 
@@ -72,9 +72,9 @@ impl World {
     }
 
     /// A failure that is not a matter of the history.
-    pub(crate) fn fail(&self, why: String) {
-        self.note(format_args!("failure: {why}"));
-        self.failures.borrow_mut().push(why);
+    pub(crate) fn fail(&self, reason: String) {
+        self.note(format_args!("failure: {reason}"));
+        self.failures.borrow_mut().push(reason);
     }
 
     /// What every member's clock says.
@@ -82,7 +82,7 @@ impl World {
         self.nodes.iter().map(|node| node.clock.ms()).collect()
     }
 
-    pub(crate) fn begin(&self, site: Site, act: Act) -> CallId {
+    pub(crate) fn begin(&self, site: Incarnation, act: Act) -> CallId {
         let clocks = self.clocks();
         let id = self.history.borrow_mut().begin(site, act.clone(), clocks);
         self.note(format_args!("call {id} at {}.{}: {act:?}", site.member, site.start));
@@ -95,7 +95,7 @@ impl World {
         self.history.borrow_mut().end(call, outcome, clocks);
     }
 
-    pub(crate) fn watch(&self, site: Site, range: KeyRange, start: i64) -> WatchId {
+    pub(crate) fn watch(&self, site: Incarnation, range: KeyRange, start: i64) -> WatchId {
         let id = self.history.borrow_mut().watch(site, range.clone(), start);
         self.note(format_args!("watch {id} at {}.{}: {range:?} from {start}", site.member, site.start));
         id
@@ -122,7 +122,7 @@ impl World {
         self.history.borrow().known()
     }
 
-    pub(crate) fn with_history<T>(&self, look: impl FnOnce(&mut History) -> T) -> T {
-        look(&mut self.history.borrow_mut())
+    pub(crate) fn with_history<T>(&self, access: impl FnOnce(&mut History) -> T) -> T {
+        access(&mut self.history.borrow_mut())
     }
 }

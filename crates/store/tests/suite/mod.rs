@@ -20,7 +20,7 @@ use coracle_store::{
 };
 
 /// Longest time that a case waits for what must come.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An engine under test.
 pub struct Subject {
@@ -119,7 +119,7 @@ fn compare(range: KeyRange, result: CompareResult, target: CompareTarget) -> Com
 
 /// The next revision's events.
 async fn next(stream: &mut WatchStream) -> Result<(i64, Vec<Event>), Error> {
-    let message = tokio::time::timeout(PATIENCE, stream.recv()).await.expect("a message must come");
+    let message = tokio::time::timeout(TIMEOUT, stream.recv()).await.expect("a message must come");
     match message.expect("a watch ends with a reason")? {
         WatchMessage::Events { revision, events } => Ok((revision, events)),
         WatchMessage::Progress { .. } => panic!("progress that nobody asked for"),

@@ -156,14 +156,17 @@ pub(super) async fn progress_on_demand(s: &Subject) {
     assert_eq!(next(&mut busy).await.unwrap().0, written, "first what happened");
     for stream in [&mut busy, &mut idle] {
         // An engine may still be bringing the watch up to date, so ask until it answers.
-        let told = loop {
+        let reported = loop {
             s.kv.watch_progress(GROUP).await.unwrap();
             match tokio::time::timeout(std::time::Duration::from_millis(200), stream.recv()).await {
                 Ok(message) => break message.unwrap().unwrap(),
                 Err(_) => continue,
             }
         };
-        assert!(matches!(told, WatchMessage::Progress { revision } if revision >= written), "{told:?}");
+        assert!(
+            matches!(reported, WatchMessage::Progress { revision } if revision >= written),
+            "{reported:?}"
+        );
     }
     let next_one = s.put("/pod/b", "").await;
     assert_eq!(next(&mut other).await.unwrap().0, written);

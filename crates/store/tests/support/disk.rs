@@ -90,27 +90,27 @@ fn gone() -> io::Error {
 
 /// What a disk does wrong while it is powered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum DiskFault {
     #[default]
     None,
     /// No room to grow: existing bytes can be overwritten.
     Full,
     /// Nothing can be written, as on a full disk that copies on write.
-    Stuffed,
+    FullCopyOnWrite,
     /// Writes and syncs fail with EIO.
     Broken,
     /// Writes go well, syncs fail with EIO. What was written stays unsynced, so that a
     /// later sync may still bring it to the disk.
-    Unsynced,
+    SyncFails,
     /// Writes go well, syncs fail with EIO, and the system forgets half of what they should
     /// have synced: it can still be read, but no later sync brings it to the disk.
-    Forgetful,
+    SyncLosesWrites,
 }
 
-impl Trouble {
+impl DiskFault {
     /// All kinds.
     pub(crate) const ALL: [Self; 5] =
-        [Self::Full, Self::Stuffed, Self::Broken, Self::Unsynced, Self::Forgetful];
+        [Self::Full, Self::FullCopyOnWrite, Self::Broken, Self::SyncFails, Self::SyncLosesWrites];
 }
 
 #[derive(Debug, Clone)]
@@ -127,7 +127,7 @@ struct Medium {
     now: Vec<u8>,
     /// What makes `now` of `synced`.
     pending: Vec<Change>,
-    trouble: Trouble,
+    fault: DiskFault,
 }
 
 /// A medium; clones are the same one.
@@ -147,24 +147,24 @@ impl Disk {
         Handle { disk: self.clone(), start: lock(&self.power.inner).starts }
     }
 
-    pub(crate) fn trouble(&self, trouble: Trouble) {
-        lock(&self.medium).trouble = trouble;
+    pub(crate) fn set_fault(&self, fault: DiskFault) {
+        lock(&self.medium).fault = fault;
     }
 
-    pub(crate) fn has_trouble(&self) -> bool {
-        lock(&self.medium).trouble != Trouble::None
+    pub(crate) fn has_fault(&self) -> bool {
+        lock(&self.medium).fault != DiskFault::None
     }
 
     /// What the power's loss leaves of it. Trouble is over after that.
     pub(crate) fn crash(&self, rng: &mut SmallRng) {
         let mut medium = lock(&self.medium);
         let pending = std::mem::take(&mut medium.pending);
-        let mood = Mood::draw(rng, pending.len());
-        let length = surviving_length(&medium, &pending, mood, rng);
+        let mode = CrashMode::draw(rng, pending.len());
+        let length = surviving_length(&medium, &pending, mode, rng);
         let mut after = std::mem::take(&mut medium.synced);
         for (at, change) in pending.iter().enumerate() {
             if let Change::Data(offset, data) = change {
-                mood.write(at, &mut after, *offset, data, rng);
+                mode.write(at, &mut after, *offset, data, rng);
             }
         }
         // Bytes beyond the length that made it were never part of the file.
@@ -175,7 +175,7 @@ impl Disk {
 
 /// How a crash treats unsynced writes.
 #[derive(Clone, Copy)]
-enum Mood {
+enum CrashMode {
     DropAll,
     KeepAll,
     /// Writes reached the disk in order, up to some point.
@@ -186,7 +186,7 @@ enum Mood {
     Torn,
 }
 
-impl Mood {
+impl CrashMode {
     fn draw(rng: &mut SmallRng, pending: usize) -> Self {
         match rng.random_range(0..8) {
             0 => Self::DropAll,
@@ -227,11 +227,11 @@ impl Mood {
 }
 
 /// The length is one that the file had since the last sync.
-fn surviving_length(medium: &Medium, pending: &[Change], mood: Mood, rng: &mut SmallRng) -> usize {
+fn surviving_length(medium: &Medium, pending: &[Change], mode: CrashMode, rng: &mut SmallRng) -> usize {
     let mut length = medium.synced.len() as u64;
     for (at, change) in pending.iter().enumerate() {
         if let Change::Length(new) = change
-            && mood.keeps(at, rng)
+            && mode.keeps(at, rng)
         {
             length = *new;
         }
@@ -281,11 +281,11 @@ impl StorageBackend for Handle {
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.disk.power.spend(self.start)?;
         let mut medium = self.medium();
-        match medium.trouble {
-            Trouble::Full | Trouble::Stuffed if len > medium.now.len() as u64 => {
+        match medium.fault {
+            DiskFault::Full | DiskFault::FullCopyOnWrite if len > medium.now.len() as u64 => {
                 return Err(io::Error::from_raw_os_error(ENOSPC));
             }
-            Trouble::Broken => return Err(io::Error::from_raw_os_error(EIO)),
+            DiskFault::Broken => return Err(io::Error::from_raw_os_error(EIO)),
             _ => {}
         }
         medium.now.resize(len as usize, 0);
@@ -296,11 +296,11 @@ impl StorageBackend for Handle {
     fn sync_data(&self) -> io::Result<()> {
         self.disk.power.spend(self.start)?;
         let mut medium = self.medium();
-        if matches!(medium.trouble, Trouble::Broken | Trouble::Unsynced) {
+        if matches!(medium.fault, DiskFault::Broken | DiskFault::SyncFails) {
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        let Medium { synced, pending, trouble, .. } = &mut *medium;
-        let forgets = *trouble == Trouble::Forgetful;
+        let Medium { synced, pending, fault, .. } = &mut *medium;
+        let forgets = *fault == DiskFault::SyncLosesWrites;
         for (at, change) in pending.drain(..).enumerate() {
             match change {
                 Change::Data(..) if forgets && at % 2 == 0 => {}
@@ -314,10 +314,10 @@ impl StorageBackend for Handle {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.disk.power.spend(self.start)?;
         let mut medium = self.medium();
-        match medium.trouble {
-            Trouble::Stuffed => return Err(io::Error::from_raw_os_error(ENOSPC)),
-            Trouble::Broken => return Err(io::Error::from_raw_os_error(EIO)),
-            Trouble::None | Trouble::Full | Trouble::Unsynced | Trouble::Forgetful => {}
+        match medium.fault {
+            DiskFault::FullCopyOnWrite => return Err(io::Error::from_raw_os_error(ENOSPC)),
+            DiskFault::Broken => return Err(io::Error::from_raw_os_error(EIO)),
+            DiskFault::None | DiskFault::Full | DiskFault::SyncFails | DiskFault::SyncLosesWrites => {}
         }
         let begin = offset as usize;
         medium.now.get_mut(begin..begin + data.len()).ok_or_else(out_of_range)?.copy_from_slice(data);

@@ -15,7 +15,7 @@ use std::{
 };
 
 /// Longest time that etcd may take to listen.
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The etcd program; notes a skip and gives `None` when there is none.
 pub fn program() -> Option<PathBuf> {
@@ -153,7 +153,7 @@ impl Etcd {
     }
 
     fn listening(&mut self, index: usize) {
-        let until = Instant::now() + START_PATIENCE;
+        let until = Instant::now() + START_TIMEOUT;
         while TcpStream::connect(("127.0.0.1", self.members[index].client)).is_err() {
             let ended = self.running[index].as_mut().and_then(|child| child.try_wait().unwrap());
             if ended.is_some() || Instant::now() > until {

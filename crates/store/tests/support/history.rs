@@ -48,7 +48,7 @@ pub(crate) enum Outcome {
         revision: i64,
         /// Whether it changed anything: not for reads, comparisons that did not hold, and
         /// deletions of nothing.
-        took: bool,
+        changed: bool,
         /// What was read or replaced.
         seen: Vec<KeyValue>,
     },
@@ -56,7 +56,7 @@ pub(crate) enum Outcome {
 
 /// A member between two of its restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Site {
+pub(crate) struct Incarnation {
     pub(crate) member: u64,
     pub(crate) start: u64,
 }
@@ -64,7 +64,7 @@ pub(crate) struct Site {
 /// A call.
 #[derive(Debug, Clone)]
 pub(crate) struct Call {
-    pub(crate) site: Site,
+    pub(crate) site: Incarnation,
     pub(crate) act: Act,
     pub(crate) begin: Tick,
     pub(crate) clocks_at_begin: Clocks,
@@ -84,9 +84,9 @@ impl Call {
     }
 
     /// The revision that it is known to have taken.
-    pub(crate) fn took(&self) -> Option<i64> {
+    pub(crate) fn written_revision(&self) -> Option<i64> {
         match self.outcome {
-            Outcome::Done { revision, took: true, .. } => Some(revision),
+            Outcome::Done { revision, changed: true, .. } => Some(revision),
             _ => None,
         }
     }
@@ -129,7 +129,7 @@ pub(crate) enum Ending {
 /// A watch.
 #[derive(Debug, Clone)]
 pub(crate) struct Watch {
-    pub(crate) site: Site,
+    pub(crate) site: Incarnation,
     pub(crate) range: KeyRange,
     /// First revision asked for; 0 is from now on.
     pub(crate) start: i64,
@@ -176,7 +176,7 @@ impl History {
         self.ticks
     }
 
-    pub(crate) fn begin(&mut self, site: Site, act: Act, clocks: Clocks) -> CallId {
+    pub(crate) fn begin(&mut self, site: Incarnation, act: Act, clocks: Clocks) -> CallId {
         let begin = self.tick();
         self.calls.push(Call {
             site,
@@ -198,7 +198,7 @@ impl History {
         call.outcome = outcome;
     }
 
-    pub(crate) fn watch(&mut self, site: Site, range: KeyRange, start: i64) -> WatchId {
+    pub(crate) fn watch(&mut self, site: Incarnation, range: KeyRange, start: i64) -> WatchId {
         let created = self.tick();
         let ending = Ending::Gone;
         self.watches.push(Watch { site, range, start, created, items: Vec::new(), ending });

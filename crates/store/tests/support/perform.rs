@@ -31,7 +31,7 @@ pub(crate) async fn perform(kv: &dyn Kv, act: &Act) -> Outcome {
                 ..RangeRequest::new(range.clone())
             };
             match kv.range(request).await {
-                Ok(read) => Outcome::Done { revision: read.revision, took: false, seen: read.kvs },
+                Ok(read) => Outcome::Done { revision: read.revision, changed: false, seen: read.kvs },
                 // A read changes nothing, whatever becomes of it.
                 Err(e) => Outcome::Refused(e),
             }
@@ -65,24 +65,24 @@ fn wrote(answer: Result<TxnResponse, Error>) -> Outcome {
         Ok(answer) => answer,
         Err(e) => return failed(e),
     };
-    let mut took = answer.succeeded;
+    let mut changed = answer.succeeded;
     let mut seen: Vec<KeyValue> = Vec::new();
     for response in answer.responses {
         match response {
             OpResponse::Range(read) => seen.extend(read.kvs),
             OpResponse::Delete(count, gone) => {
-                took = count > 0;
+                changed = count > 0;
                 seen.extend(gone);
             }
             OpResponse::Put(_) | OpResponse::Txn(_) => {}
         }
     }
-    Outcome::Done { revision: answer.revision, took, seen }
+    Outcome::Done { revision: answer.revision, changed, seen }
 }
 
 fn plain<T>(answer: Result<T, Error>) -> Outcome {
     match answer {
-        Ok(_) => Outcome::Done { revision: 0, took: false, seen: Vec::new() },
+        Ok(_) => Outcome::Done { revision: 0, changed: false, seen: Vec::new() },
         Err(e) => failed(e),
     }
 }

@@ -22,20 +22,20 @@ pub(crate) const SEED: &str = "CORACLE_SIM_SEED";
 pub(crate) const SEEDS: &str = "CORACLE_SIM_SEEDS";
 
 /// Longest time that a seed may take; beyond it, it failed.
-const LONGEST: Duration = Duration::from_secs(300);
+const SEED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Failures that are shown whole; the others only by seed.
-const SHOWN: usize = 3;
+const FAILURES_SHOWN_MAX: usize = 3;
 
 /// The seed that [`SEED`] names, or `default`.
-pub(crate) fn one(default: u64) -> u64 {
+pub(crate) fn seed_or(default: u64) -> u64 {
     env::var(SEED).ok().map_or(default, |seed| seed.parse().expect("CORACLE_SIM_SEED is a number"))
 }
 
 /// What to sweep: [`SEED`] alone, [`SEEDS`], or `default`.
 fn chosen(default: Range<u64>) -> Range<u64> {
     if env::var(SEED).is_ok() {
-        let seed = one(0);
+        let seed = seed_or(0);
         return seed..seed + 1;
     }
     let Ok(range) = env::var(SEEDS) else { return default };
@@ -56,23 +56,24 @@ pub(crate) fn isolated<T: Send + 'static>(seed: u64, run: impl FnOnce(u64) -> T 
 }
 
 /// Runs the test `name` of this program with a seed, in a process of its own.
-pub(crate) fn alone(name: &str, seed: u64) -> Output {
+pub(crate) fn run_in_subprocess(name: &str, seed: u64) -> Output {
     let program = env::current_exe().expect("this program's path");
     let mut command = Command::new(program);
     command.args(["--exact", name, "--nocapture", "--test-threads=1"]);
     command.env(SEED, seed.to_string()).env_remove(SEEDS);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().expect("this program starts");
-    watched(child)
+    wait_with_timeout(child)
 }
 
 /// Waits for a process, but not for ever.
-fn watched(child: Child) -> Output {
+fn wait_with_timeout(child: Child) -> Output {
     let id = i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw);
     let (done, is_done) = mpsc::channel::<()>();
     thread::scope(|scope| {
         scope.spawn(move || {
-            if let (Err(mpsc::RecvTimeoutError::Timeout), Some(id)) = (is_done.recv_timeout(LONGEST), id) {
+            if let (Err(mpsc::RecvTimeoutError::Timeout), Some(id)) = (is_done.recv_timeout(SEED_TIMEOUT), id)
+            {
                 // It may have ended just now.
                 let _ = rustix::process::kill_process(id, rustix::process::Signal::KILL);
             }
@@ -107,7 +108,7 @@ pub(crate) fn sweep(program: &str, name: &str, default: Range<u64>) {
                     if seed >= seeds.end {
                         return;
                     }
-                    let output = alone(name, seed);
+                    let output = run_in_subprocess(name, seed);
                     if !output.status.success() {
                         failed.lock().unwrap_or_else(PoisonError::into_inner).push((seed, output));
                     }
@@ -117,7 +118,7 @@ pub(crate) fn sweep(program: &str, name: &str, default: Range<u64>) {
     });
     let mut failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
     failed.sort_by_key(|(seed, _)| *seed);
-    for (seed, output) in failed.iter().take(SHOWN) {
+    for (seed, output) in failed.iter().take(FAILURES_SHOWN_MAX) {
         eprintln!("--- seed {seed}: {}", output.status);
         eprintln!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         eprintln!("--- replay: {}", replay(program, name, *seed));

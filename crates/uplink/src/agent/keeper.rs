@@ -50,7 +50,7 @@ struct Keeper<'a> {
 }
 
 /// Keeps a connection for ever.
-pub(super) async fn keep(config: Config, shared: &Shared) {
+pub(super) async fn maintain_connection(config: Config, shared: &Shared) {
     let mut tls = config.tls.clone();
     // A server that knows none of the names ends the handshake, which would look like any other failure.
     tls.alpn_protocols = vec![ALPN.to_vec(), b"http/1.1".to_vec()];
@@ -60,27 +60,27 @@ pub(super) async fn keep(config: Config, shared: &Shared) {
         let (opener, uplinks) = (session.opener.clone(), session.uplinks);
         tracing::info!(master = %opener.master, "the uplink is connected");
         shared.state.send_replace(State::Connected(opener.clone()));
-        let (health, healths) = watch::channel(Health::Good);
-        let mut replacement = Box::pin(keeper.replacement(&opener, healths));
+        let (health, health_rx) = watch::channel(Health::Good);
+        let mut replacement = Box::pin(keeper.replacement(&opener, health_rx));
         let next = tokio::select! {
-            why = session.run(keeper.config.heartbeat, &shared.listeners, &health) => Err(why),
+            reason = session.run(keeper.config.heartbeat, &shared.listeners, &health) => Err(reason),
             next = &mut replacement => Ok(next),
         };
         let next = match next {
-            Err(why) if keeper.is_committed() => {
-                timeout(HANDSHAKE_TIMEOUT, &mut replacement).await.map_err(|_| why)
+            Err(reason) if keeper.is_committed() => {
+                timeout(HANDSHAKE_TIMEOUT, &mut replacement).await.map_err(|_| reason)
             }
             other => other,
         };
         drop(replacement);
-        let why = match next {
+        let reason = match next {
             Ok(next) => {
                 session = next;
                 continue;
             }
-            Err(why) => why,
+            Err(reason) => reason,
         };
-        tracing::info!(master = %opener.master, why, "the uplink is lost");
+        tracing::info!(master = %opener.master, why = reason, "the uplink is lost");
         shared.state.send_replace(State::Connecting);
         sleep((SPREAD_PER_UPLINK * uplinks).min(SPREAD_MAX).mul_f32(rand::random())).await;
         session = keeper.connect().await;
@@ -90,7 +90,7 @@ pub(super) async fn keep(config: Config, shared: &Shared) {
 impl Keeper<'_> {
     /// A connection to any master, however long that takes. Each new reason for failing is logged once.
     async fn connect(&self) -> Session {
-        let (mut pause, mut logged) = (RETRY_MIN, None);
+        let (mut backoff, mut logged) = (RETRY_MIN, None);
         loop {
             let masters = self.ranked();
             let error = match self.dial(&masters).await {
@@ -99,8 +99,8 @@ impl Keeper<'_> {
             };
             let (state, wait) = match &error {
                 Error::Unsupported => (State::Unsupported(masters), UNSUPPORTED_RETRY),
-                Error::Offline { why } => (State::Offline(why.clone()), pause),
-                other => (State::Offline(other.to_string()), pause),
+                Error::Offline { reason } => (State::Offline(reason.clone()), backoff),
+                other => (State::Offline(other.to_string()), backoff),
             };
             self.shared.state.send_replace(state);
             if logged.as_ref() != Some(&error) {
@@ -108,17 +108,17 @@ impl Keeper<'_> {
                 logged = Some(error);
             }
             sleep(jittered(wait)).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            backoff = (backoff * 2).min(RETRY_MAX);
         }
     }
 
     /// A connection that is better than the current one; never, if there is none.
-    async fn replacement(&self, current: &Opener, mut healths: watch::Receiver<Health>) -> Session {
+    async fn replacement(&self, current: &Opener, mut health_rx: watch::Receiver<Health>) -> Session {
         loop {
-            let health = *healths.borrow_and_update();
-            let has_changed = async { while healths.changed().await.is_ok() && self.is_committed() {} };
+            let health = *health_rx.borrow_and_update();
+            let has_changed = async { while health_rx.changed().await.is_ok() && self.is_committed() {} };
             tokio::select! {
-                next = self.improve(current, health) => return next,
+                next = self.find_better_session(current, health) => return next,
                 () = has_changed => {}
             }
         }
@@ -128,23 +128,23 @@ impl Keeper<'_> {
         self.is_committed.load(Ordering::Relaxed)
     }
 
-    async fn improve(&self, current: &Opener, health: Health) -> Session {
-        let (mut pause, pause_max) = match health {
+    async fn find_better_session(&self, current: &Opener, health: Health) -> Session {
+        let (mut backoff, backoff_max) = match health {
             Health::Good => (Duration::from_secs(rand::random_range(REBALANCE_S)), REBALANCE_MAX),
             Health::Unready => (RETRY_MAX / 4, RETRY_MAX * 4),
             Health::Silent => (RETRY_MIN, RETRY_MAX),
         };
         loop {
-            sleep(jittered(pause)).await;
-            pause = (pause * 2).min(pause_max);
+            sleep(jittered(backoff)).await;
+            backoff = (backoff * 2).min(backoff_max);
             let mut masters = candidates(self.ranked(), &current.master, health);
             if health == Health::Good && current.has_relays() {
                 // Balance is not worth anybody's terminal.
                 masters.clear();
             }
             // Each other master is tried alone: the first to answer may be as unready as this one.
-            let at_once = if health == Health::Silent { masters.len().max(1) } else { 1 };
-            for masters in masters.chunks(at_once) {
+            let parallelism = if health == Health::Silent { masters.len().max(1) } else { 1 };
+            for masters in masters.chunks(parallelism) {
                 match self.dial(masters).await {
                     Ok(next) if next.is_ready || health == Health::Silent => return next,
                     Ok(_) => {}
@@ -156,13 +156,13 @@ impl Keeper<'_> {
 
     /// A connection to the first of these masters that answers; each has a head start on the next.
     async fn dial(&self, masters: &[String]) -> Result<Session, Error> {
-        let timed_out = |master: &str| Error::Offline { why: format!("{master}: no answer in time") };
+        let timed_out = |master: &str| Error::Offline { reason: format!("{master}: no answer in time") };
         let attempt = async |master: &String| {
             let socket = timeout(HANDSHAKE_TIMEOUT, handshake(master, &self.tls)).await;
             (master.clone(), socket.unwrap_or_else(|_| Err(timed_out(master))))
         };
         let (mut waiting, mut attempts) = (masters.iter(), FuturesUnordered::new());
-        let mut failure = Error::Offline { why: "no master is known".to_owned() };
+        let mut failure = Error::Offline { reason: "no master is known".to_owned() };
         loop {
             attempts.extend(waiting.next().map(attempt));
             let Ok(ended) = timeout(HEAD_START, attempts.next()).await else { continue };
@@ -170,11 +170,11 @@ impl Keeper<'_> {
                 None => return Err(failure),
                 Some((_, Err(error))) => error,
                 Some((master, Ok(socket))) => {
-                    let begun = Session::begin(&master, socket, &self.config.ports);
+                    let started = Session::start(&master, socket, &self.config.ports);
                     self.is_committed.store(true, Ordering::Relaxed);
-                    let begun = timeout(HANDSHAKE_TIMEOUT, begun).await;
+                    let started = timeout(HANDSHAKE_TIMEOUT, started).await;
                     self.is_committed.store(false, Ordering::Relaxed);
-                    match begun {
+                    match started {
                         Ok(Ok(session)) => return Ok(session),
                         Ok(Err(error)) => error,
                         Err(_) => timed_out(&master),
@@ -214,8 +214,8 @@ fn candidates(ranked: Vec<String>, current: &str, health: Health) -> Vec<String>
     }
 }
 
-fn jittered(pause: Duration) -> Duration {
-    pause.mul_f32(rand::random_range(0.5..1.0))
+fn jittered(backoff: Duration) -> Duration {
+    backoff.mul_f32(rand::random_range(0.5..1.0))
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use self::session::Opener;
 use crate::directory::Directory;
 use crate::error::Error;
 use crate::stream::BoxIo;
-use crate::tcp::{API_SILENCE_MAX, connect};
+use crate::tcp::{API_DEAD_PEER_TIMEOUT, connect};
 use crate::wire::{Port, Target};
 
 /// Streams that wait for the owner of a port; further ones are closed.
@@ -102,20 +102,20 @@ impl Uplink {
     /// Begins to dial, and keeps a connection until `stop`. Must be called inside a tokio runtime.
     #[must_use]
     pub fn start(config: Config, stop: CancellationToken) -> Self {
-        let uplink = Self::with(State::Connecting, Listeners::default());
+        let uplink = Self::from_state(State::Connecting, Listeners::default());
         let shared = Arc::clone(&uplink.0);
         tokio::spawn(async move {
-            stop.run_until_cancelled(keeper::keep(config, &shared)).await;
+            stop.run_until_cancelled(keeper::maintain_connection(config, &shared)).await;
             shared.state.send_replace(State::Offline("this process is stopping".to_owned()));
         });
         uplink
     }
 
     pub(crate) fn local(open: OpenLocally, listeners: Listeners) -> Self {
-        Self::with(State::Local(open), listeners)
+        Self::from_state(State::Local(open), listeners)
     }
 
-    fn with(state: State, listeners: Listeners) -> Self {
+    fn from_state(state: State, listeners: Listeners) -> Self {
         Self(Arc::new(Shared { state: watch::Sender::new(state), listeners }))
     }
 
@@ -154,7 +154,7 @@ impl Uplink {
     /// # Errors
     /// [`Error::Offline`], [`Error::Refused`]; [`Error::Unsupported`] in a master's own process.
     pub async fn open_api(&self) -> Result<BoxIo, Error> {
-        match self.settled().await {
+        match self.settled_state().await {
             State::Unsupported(masters) => connect_any(&masters).await,
             state => Ok(Box::new(state.opener()?.open(&Target::Api).await?)),
         }
@@ -165,7 +165,7 @@ impl Uplink {
     /// # Errors
     /// Every kind of [`Error`].
     pub async fn open(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
-        match self.settled().await {
+        match self.settled_state().await {
             State::Local(open) => open(node.to_owned(), port).await,
             state => Ok(Box::new(state.opener()?.open(&Target::Node(node.to_owned(), port)).await?)),
         }
@@ -173,7 +173,7 @@ impl Uplink {
 
     /// Calls `updated` with the directory, and again after each change, whichever master is connected. Returns only
     /// where the masters take no uplinks, and so have none.
-    pub async fn follow_directory(&self, mut updated: impl FnMut(&Directory)) {
+    pub async fn watch_directory(&self, mut updated: impl FnMut(&Directory)) {
         let (mut directory, mut states) = (Directory::default(), self.0.state.subscribe());
         loop {
             let state = states.borrow_and_update().clone();
@@ -193,7 +193,7 @@ impl Uplink {
         }
     }
 
-    async fn settled(&self) -> State {
+    async fn settled_state(&self) -> State {
         let mut states = self.0.state.subscribe();
         let settled = async { states.wait_for(|state| !matches!(state, State::Connecting)).await.is_ok() };
         // Whatever the state is afterwards says what became of it.
@@ -206,21 +206,21 @@ impl State {
     fn opener(self) -> Result<Opener, Error> {
         match self {
             Self::Connected(opener) => Ok(opener),
-            Self::Connecting => Err(Error::Offline { why: "none has answered yet".to_owned() }),
-            Self::Offline(why) => Err(Error::Offline { why }),
+            Self::Connecting => Err(Error::Offline { reason: "none has answered yet".to_owned() }),
+            Self::Offline(reason) => Err(Error::Offline { reason }),
             Self::Unsupported(_) | Self::Local(_) => Err(Error::Unsupported),
         }
     }
 }
 
 async fn connect_any(masters: &[String]) -> Result<BoxIo, Error> {
-    let mut why = String::new();
+    let mut reason = String::new();
     for url in masters.iter().filter_map(|url| url.parse().ok()) {
-        match tokio::time::timeout(FALLBACK_TIMEOUT, connect(url, API_SILENCE_MAX)).await {
+        match tokio::time::timeout(FALLBACK_TIMEOUT, connect(url, API_DEAD_PEER_TIMEOUT)).await {
             Ok(Ok(connection)) => return Ok(Box::new(connection)),
-            Ok(Err(error)) => why = error.to_string(),
-            Err(elapsed) => why = elapsed.to_string(),
+            Ok(Err(error)) => reason = error.to_string(),
+            Err(elapsed) => reason = elapsed.to_string(),
         }
     }
-    Err(Error::Offline { why })
+    Err(Error::Offline { reason })
 }

@@ -23,11 +23,11 @@ use crate::tcp::{self, bare_host, connect};
 use crate::wire::{self, Notice, Port, Target};
 
 /// A heartbeat that is not answered after so long makes the master suspect...
-const PATIENCE_MIN: Duration = Duration::from_millis(2500);
+const HEARTBEAT_GRACE_MIN: Duration = Duration::from_millis(2500);
 /// ...or after so many round trips, where that is longer: a slow link that loses packets needs them.
-const PATIENCE_ROUND_TRIPS: u32 = 16;
+const HEARTBEAT_GRACE_ROUND_TRIPS: u32 = 16;
 /// A connection on which nothing arrives for so long is given up, although there is no other.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of a line of the control stream; a longer one is read as several.
 const LINE_BYTES_MAX: u64 = 256;
 
@@ -54,12 +54,12 @@ impl Opener {
     pub(super) async fn open(&self, target: &Target) -> Result<Stream, Error> {
         let (_, stream) = self.request(target).await?;
         let is_relay = matches!(target, Target::Node(..) | Target::Offer(_));
-        Ok(if is_relay { stream.holding(self.relays.subscribe()) } else { stream })
+        Ok(if is_relay { stream.with_guard(self.relays.subscribe()) } else { stream })
     }
 
     async fn request(&self, target: &Target) -> Result<(HeaderMap, Stream), Error> {
         let request = Request::post(format!("https://uplink{target}")).body(());
-        let request = request.map_err(|error| Error::Refused { why: error.to_string() })?;
+        let request = request.map_err(|error| Error::Refused { reason: error.to_string() })?;
         let (response, send) = self.requests.clone().ready().await?.send_request(request, false)?;
         let response = response.await?;
         if !response.status().is_success() {
@@ -82,7 +82,7 @@ pub(super) struct Session {
     pub(super) is_ready: bool,
     /// How many uplinks the master had when this one came.
     pub(super) uplinks: u32,
-    patience: Duration,
+    heartbeat_grace: Duration,
     control: Stream,
     _connection: AbortOnDropHandle<()>,
 }
@@ -92,10 +92,10 @@ pub(super) async fn handshake(
     master: &str,
     tls: &TlsConnector,
 ) -> Result<TlsStream<ReadAhead<TcpStream>>, Error> {
-    let offline = |why: &dyn std::fmt::Display| Error::Offline { why: format!("{master}: {why}") };
+    let offline = |reason: &dyn std::fmt::Display| Error::Offline { reason: format!("{master}: {reason}") };
     let url: Uri = master.parse().map_err(|error| offline(&error))?;
     let name = ServerName::try_from(bare_host(&url).to_owned()).map_err(|error| offline(&error))?;
-    let socket = connect(url, tcp::SILENCE_MAX).await.map_err(|error| offline(&error))?;
+    let socket = connect(url, tcp::DEAD_PEER_TIMEOUT).await.map_err(|error| offline(&error))?;
     let socket = tls.connect(name, ReadAhead::new(socket)).await.map_err(|error| offline(&error))?;
     if socket.get_ref().1.alpn_protocol() != Some(wire::ALPN) {
         return Err(Error::Unsupported);
@@ -105,7 +105,7 @@ pub(super) async fn handshake(
 
 impl Session {
     /// Makes a connection the uplink for these ports.
-    pub(super) async fn begin(
+    pub(super) async fn start(
         master: &str,
         socket: TlsStream<ReadAhead<TcpStream>>,
         ports: &[Port],
@@ -126,14 +126,15 @@ impl Session {
             }
         }));
         let opener = Opener { master: master.into(), requests, relays: watch::Sender::default() };
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         let (head, control) = opener.request(&Target::Control(ports.to_vec())).await?;
         let uplinks = head.get(wire::UPLINKS).and_then(|count| count.to_str().ok()?.parse().ok());
         Ok(Self {
             opener,
             is_ready: head.get(wire::READY).is_none_or(|ready| ready != "false"),
             uplinks: uplinks.unwrap_or(0),
-            patience: (asked.elapsed() * PATIENCE_ROUND_TRIPS).clamp(PATIENCE_MIN, ANSWER_TIMEOUT / 6),
+            heartbeat_grace: (sent_at.elapsed() * HEARTBEAT_GRACE_ROUND_TRIPS)
+                .clamp(HEARTBEAT_GRACE_MIN, READ_TIMEOUT / 6),
             control,
             _connection,
         })
@@ -146,7 +147,7 @@ impl Session {
         listeners: &Listeners,
         health: &watch::Sender<Health>,
     ) -> String {
-        let Self { opener, mut is_ready, patience, control, _connection, .. } = self;
+        let Self { opener, mut is_ready, heartbeat_grace, control, _connection, .. } = self;
         let (notices, mut beats) = tokio::io::split(control);
         let mut notices = BufReader::with_capacity(LINE_BYTES_MAX as usize, notices);
         let beating = async {
@@ -164,9 +165,9 @@ impl Session {
             loop {
                 report(if is_ready { Health::Good } else { Health::Unready });
                 let silence = async {
-                    tokio::time::sleep(heartbeat + patience).await;
+                    tokio::time::sleep(heartbeat + heartbeat_grace).await;
                     report(Health::Silent);
-                    tokio::time::sleep(ANSWER_TIMEOUT).await;
+                    tokio::time::sleep(READ_TIMEOUT).await;
                 };
                 let (mut line, mut bounded) = (String::new(), (&mut notices).take(LINE_BYTES_MAX));
                 tokio::select! {
@@ -187,8 +188,8 @@ impl Session {
             }
         };
         tokio::select! {
-            why = beating => why,
-            why = listening => why,
+            reason = beating => reason,
+            reason = listening => reason,
         }
     }
 }

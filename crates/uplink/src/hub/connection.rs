@@ -47,7 +47,7 @@ const HEADER_LIST_BYTES_MAX: u32 = 2048;
 pub(super) struct Attachment {
     notices: mpsc::Sender<Notice>,
     offers: Mutex<HashMap<u64, oneshot::Sender<Stream>>>,
-    heard_at: Mutex<Instant>,
+    last_heartbeat: Mutex<Instant>,
     closed: CancellationToken,
 }
 
@@ -70,7 +70,7 @@ impl Attachment {
 
     /// The time since the last heartbeat.
     pub(super) fn since_heartbeat(&self) -> Duration {
-        self.heard_at.lock().elapsed()
+        self.last_heartbeat.lock().elapsed()
     }
 
     pub(super) fn close(&self) {
@@ -98,7 +98,7 @@ pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn 
     let attachment = Arc::new(Attachment {
         notices: sender,
         offers: Mutex::default(),
-        heard_at: Mutex::new(Instant::now()),
+        last_heartbeat: Mutex::new(Instant::now()),
         closed: CancellationToken::new(),
     });
     let relays = if caller == Caller::Master { super::RELAYS_MAX } else { RELAYS_PER_NODE_MAX };
@@ -114,8 +114,8 @@ pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn 
     });
     let _closing = attachment.closed.clone().drop_guard();
     let silent = async {
-        while let Some(left) = HEARTBEAT_TIMEOUT.checked_sub(attachment.since_heartbeat()) {
-            tokio::time::sleep(left).await;
+        while let Some(remaining) = HEARTBEAT_TIMEOUT.checked_sub(attachment.since_heartbeat()) {
+            tokio::time::sleep(remaining).await;
         }
     };
     tokio::select! {
@@ -156,34 +156,34 @@ impl Connection {
         let mut tasks = JoinSet::new();
         while let Some((request, response)) = streams.accept().await.transpose()? {
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(Arc::clone(&self).answer(request, response));
+            tasks.spawn(Arc::clone(&self).handle_stream(request, response));
         }
         Ok(())
     }
 
-    async fn answer(self: Arc<Self>, request: Request<RecvStream>, mut response: SendResponse<Bytes>) {
+    async fn handle_stream(self: Arc<Self>, request: Request<RecvStream>, mut response: SendResponse<Bytes>) {
         let target = Target::parse(request.uri().path());
-        let opening = Opening { receive: request.into_body(), response: &mut response };
+        let pending = PendingStream { receive: request.into_body(), response: &mut response };
         let served = match (&self.caller, target) {
-            (Caller::Refused(why), _) => Err(refused(why)),
-            (_, Some(Target::Control(ports))) => self.control(&ports, opening).await,
-            (_, Some(Target::Offer(id))) => self.take_offer(id, opening),
-            (Caller::Node(_), Some(Target::Directory)) => self.directory(opening).await,
-            (Caller::Node(_), Some(Target::Api)) => self.open_api(opening),
+            (Caller::Refused(reason), _) => Err(refused(reason)),
+            (_, Some(Target::Control(ports))) => self.control(&ports, pending).await,
+            (_, Some(Target::Offer(id))) => self.take_offer(id, pending),
+            (Caller::Node(_), Some(Target::Directory)) => self.directory(pending).await,
+            (Caller::Node(_), Some(Target::Api)) => self.open_api(pending),
             (Caller::Node(_), Some(Target::Node(node, port @ Port::Network)))
             | (Caller::Master, Some(Target::Node(node, port))) => {
-                Box::pin(self.relay(&node, port, opening)).await
+                Box::pin(self.relay(&node, port, pending)).await
             }
             _ => Err(refused("this caller may not open that stream")),
         };
         if let Err(error) = served {
             // Fails where the caller has gone.
-            let _ = response.send_response(wire::refusal(&error), true);
+            let _ = response.send_response(wire::error_response(&error), true);
         }
     }
 
     /// Answers heartbeats and sends offers. The connection ends with this stream.
-    async fn control(&self, ports: &[Port], opening: Opening<'_>) -> Result<(), Error> {
+    async fn control(&self, ports: &[Port], pending: PendingStream<'_>) -> Result<(), Error> {
         let mut notices =
             self.notices.lock().take().ok_or_else(|| refused("there is a control stream already"))?;
         let _closing = self.attachment.closed.clone().drop_guard();
@@ -196,14 +196,14 @@ impl Connection {
             head.headers_mut().insert(wire::UPLINKS, (self.hub.0.nodes.borrow().len() / 2).into());
             self.hub.register(node, ports, &self.attachment);
         }
-        let (mut stream, mut beats) = (opening.accept_with(head)?, [0; 16]);
+        let (mut stream, mut beats) = (pending.accept_with(head)?, [0; 16]);
         loop {
             let notice = tokio::select! {
                 read = stream.read(&mut beats) => {
                     if !read.is_ok_and(|count| count > 0) {
                         return Ok(());
                     }
-                    *self.attachment.heard_at.lock() = Instant::now();
+                    *self.attachment.last_heartbeat.lock() = Instant::now();
                     Notice::Heartbeat
                 }
                 Some(notice) = notices.recv() => notice,
@@ -215,43 +215,43 @@ impl Connection {
         }
     }
 
-    fn take_offer(&self, id: u64, opening: Opening<'_>) -> Result<(), Error> {
+    fn take_offer(&self, id: u64, pending: PendingStream<'_>) -> Result<(), Error> {
         let waiting =
             self.attachment.offers.lock().remove(&id).ok_or_else(|| refused("there is no such offer"))?;
         // Whoever asked may have found the node at another master.
-        let _ = waiting.send(opening.accept()?);
+        let _ = waiting.send(pending.accept()?);
         Ok(())
     }
 
-    fn open_api(&self, opening: Opening<'_>) -> Result<(), Error> {
-        (self.api)(self.accept_counted(opening)?);
+    fn open_api(&self, pending: PendingStream<'_>) -> Result<(), Error> {
+        (self.api)(self.accept_counted(pending)?);
         Ok(())
     }
 
-    async fn directory(&self, opening: Opening<'_>) -> Result<(), Error> {
+    async fn directory(&self, pending: PendingStream<'_>) -> Result<(), Error> {
         let served =
-            Box::pin(directory::serve(self.accept_counted(opening)?, self.hub.0.directory.subscribe()));
+            Box::pin(directory::serve(self.accept_counted(pending)?, self.hub.0.directory.subscribe()));
         if let Err(error) = served.await {
             tracing::debug!(caller = ?self.caller, %error, "a stream of the directory broke");
         }
         Ok(())
     }
 
-    fn accept_counted(&self, opening: Opening<'_>) -> Result<BoxIo, Error> {
+    fn accept_counted(&self, pending: PendingStream<'_>) -> Result<BoxIo, Error> {
         let permit = Arc::clone(&self.api_streams).try_acquire_owned();
         let permit = permit.map_err(|_| refused("this node has too many connections to the API server"))?;
-        Ok(Box::new(opening.accept()?.holding(permit)))
+        Ok(Box::new(pending.accept()?.with_guard(permit)))
     }
 
     /// Copies between the caller and a node. A reader that is behind stops the writer at the far end, since what is
     /// not read gives no window back.
-    async fn relay(&self, node: &str, port: Port, opening: Opening<'_>) -> Result<(), Error> {
+    async fn relay(&self, node: &str, port: Port, pending: PendingStream<'_>) -> Result<(), Error> {
         let permits = self.relay_permits(node)?;
         let mut far = match self.caller {
             Caller::Master => self.hub.open_here(node, port).await?,
             _ => self.hub.open(node, port).await?,
         };
-        let mut near = opening.accept()?.holding(permits);
+        let mut near = pending.accept()?.with_guard(permits);
         let copied =
             tokio::io::copy_bidirectional_with_sizes(&mut near, &mut far, COPY_BYTES, COPY_BYTES).await;
         if let Err(error) = copied {
@@ -263,7 +263,7 @@ impl Connection {
     fn relay_permits(&self, node: &str) -> Result<impl Send + use<>, Error> {
         // One connection of a node is that at a time, so the limits of a connection are those of its node.
         if let Caller::Node(own) = &self.caller
-            && !self.hub.is_network_of(own, &self.attachment)
+            && !self.hub.holds_network_port(own, &self.attachment)
         {
             return Err(refused("this connection is not that of its node's network"));
         }
@@ -282,12 +282,12 @@ impl Connection {
 }
 
 /// A stream that is neither accepted nor refused yet.
-struct Opening<'a> {
+struct PendingStream<'a> {
     receive: RecvStream,
     response: &'a mut SendResponse<Bytes>,
 }
 
-impl Opening<'_> {
+impl PendingStream<'_> {
     fn accept(self) -> Result<Stream, Error> {
         self.accept_with(Response::new(()))
     }
@@ -297,6 +297,6 @@ impl Opening<'_> {
     }
 }
 
-fn refused(why: &str) -> Error {
-    Error::Refused { why: why.to_owned() }
+fn refused(reason: &str) -> Error {
+    Error::Refused { reason: reason.to_owned() }
 }

@@ -63,7 +63,7 @@ struct Inner {
 /// How a port of a node is reached from here.
 #[derive(Clone)]
 enum Attached {
-    Dialled(Arc<Attachment>),
+    Remote(Arc<Attachment>),
     Local(Listeners),
 }
 
@@ -145,7 +145,7 @@ impl Hub {
         let no_answer = || Error::NoAnswer { node: node.to_owned() };
         match attached {
             None => Err(Error::NotConnected { node: node.to_owned() }),
-            Some(Attached::Dialled(attachment)) => attachment.offer(port).await.ok_or_else(no_answer),
+            Some(Attached::Remote(attachment)) => attachment.offer(port).await.ok_or_else(no_answer),
             Some(Attached::Local(listeners)) => {
                 let (near, far) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
                 if listeners.deliver(port, Box::new(far)) { Ok(Box::new(near)) } else { Err(no_answer()) }
@@ -184,18 +184,18 @@ impl Hub {
     }
 
     /// Waits until this master has the uplink of some node in another process.
-    pub async fn dialled(&self) {
+    pub async fn wait_for_remote_node(&self) {
         let mut nodes = self.0.nodes.subscribe();
         // `self` keeps the sender alive.
-        let _ = nodes.wait_for(|nodes| nodes.values().any(|it| matches!(it, Attached::Dialled(_)))).await;
+        let _ = nodes.wait_for(|nodes| nodes.values().any(|it| matches!(it, Attached::Remote(_)))).await;
     }
 
     /// The nodes whose kubelet has dialled this master and was heard `within` this time.
     #[must_use]
-    pub fn kubelets(&self, within: Duration) -> Vec<String> {
+    pub fn connected_kubelets(&self, within: Duration) -> Vec<String> {
         let nodes = self.0.nodes.borrow();
         let heard = nodes.iter().filter_map(|((node, port), attached)| match attached {
-            Attached::Dialled(it) if *port == Port::Kubelet && it.since_heartbeat() <= within => {
+            Attached::Remote(it) if *port == Port::Kubelet && it.since_heartbeat() <= within => {
                 Some(node.clone())
             }
             _ => None,
@@ -216,7 +216,7 @@ impl Hub {
     /// Closes the connections of a node, and with them all that they carry.
     pub fn disconnect(&self, node: &str) {
         for port in [Port::Kubelet, Port::Network] {
-            if let Some(Attached::Dialled(attachment)) = self.0.nodes.borrow().get(&(node.to_owned(), port)) {
+            if let Some(Attached::Remote(attachment)) = self.0.nodes.borrow().get(&(node.to_owned(), port)) {
                 attachment.close();
             }
         }
@@ -226,15 +226,15 @@ impl Hub {
     fn register(&self, node: &str, ports: &[Port], attachment: &Arc<Attachment>) {
         self.0.nodes.send_modify(|nodes| {
             for port in ports {
-                let earlier = nodes.insert((node.to_owned(), *port), Attached::Dialled(attachment.clone()));
-                if let Some(Attached::Dialled(earlier)) = earlier.filter(|it| !it.is(attachment)) {
+                let earlier = nodes.insert((node.to_owned(), *port), Attached::Remote(attachment.clone()));
+                if let Some(Attached::Remote(earlier)) = earlier.filter(|it| !it.is(attachment)) {
                     earlier.close();
                 }
             }
         });
     }
 
-    fn is_network_of(&self, node: &str, attachment: &Arc<Attachment>) -> bool {
+    fn holds_network_port(&self, node: &str, attachment: &Arc<Attachment>) -> bool {
         self.0.nodes.borrow().get(&(node.to_owned(), Port::Network)).is_some_and(|it| it.is(attachment))
     }
 
@@ -251,6 +251,6 @@ impl Hub {
 
 impl Attached {
     fn is(&self, attachment: &Arc<Attachment>) -> bool {
-        matches!(self, Self::Dialled(own) if Arc::ptr_eq(own, attachment))
+        matches!(self, Self::Remote(own) if Arc::ptr_eq(own, attachment))
     }
 }

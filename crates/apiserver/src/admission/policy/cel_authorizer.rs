@@ -7,11 +7,11 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 
 use coracle_api::user::UserInfo;
-use coracle_machinery::cel::{Authority, Decision, Question};
+use coracle_machinery::cel::{CheckAttributes, CheckAuthorizer, Decision};
 use coracle_plan::rbac::{Attributes, Target};
 use parking_lot::Mutex;
 
-use crate::authorization::{Authorizer, Opinion, Selection};
+use crate::authorization::{AccessDecision, Authorizer, RawSelectors};
 
 /// What the user of a request, or a ServiceAccount, may do.
 pub(super) struct CelAuthorizer {
@@ -23,8 +23,8 @@ pub(super) struct CelAuthorizer {
 /// The authorization webhook's decisions so far, and the next one that is needed.
 #[derive(Default)]
 struct WebhookDecisions {
-    answers: HashMap<Question, Decision>,
-    next: Option<Question>,
+    cached: HashMap<CheckAttributes, Decision>,
+    pending: Option<CheckAttributes>,
 }
 
 impl CelAuthorizer {
@@ -33,44 +33,44 @@ impl CelAuthorizer {
     }
 
     /// The first question of the last evaluation that is for the webhook and that it was not asked.
-    pub(super) fn unanswered(&self) -> Option<Question> {
-        self.decisions.lock().next.take()
+    pub(super) fn take_pending(&self) -> Option<CheckAttributes> {
+        self.decisions.lock().pending.take()
     }
 
     /// Has the webhook answer.
-    pub(super) async fn query_webhook(&self, question: Question) {
-        let Some(reviewer) = self.authorizer.reviewer() else { return };
-        let who = self.subject(&question);
+    pub(super) async fn query_webhook(&self, check: CheckAttributes) {
+        let Some(reviewer) = self.authorizer.webhook() else { return };
+        let user = self.subject(&check);
         // Expressions name no version.
-        let answer = reviewer.authorize(&who, &attributes(&who, &question), selection(&question), "*").await;
+        let answer = reviewer.authorize(&user, &attributes(&user, &check), selection(&check), "*").await;
         let answer = match answer {
             Ok(opinion) => {
                 Decision { is_allowed: opinion.is_allowed, reason: opinion.reason, ..Decision::default() }
             }
             Err(error) => Decision { error: error.to_string(), ..Decision::default() },
         };
-        self.decisions.lock().answers.insert(question, answer);
+        self.decisions.lock().cached.insert(check, answer);
     }
 
     /// Who is asked about.
-    fn subject(&self, question: &Question) -> Cow<'_, UserInfo> {
-        let Some((namespace, name)) = &question.service_account else { return Cow::Borrowed(&self.user) };
+    fn subject(&self, check: &CheckAttributes) -> Cow<'_, UserInfo> {
+        let Some((namespace, name)) = &check.service_account else { return Cow::Borrowed(&self.user) };
         let groups = ["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")];
         Cow::Owned(UserInfo::new(format!("system:serviceaccount:{namespace}:{name}"), groups))
     }
 }
 
-impl Authority for CelAuthorizer {
-    fn decide(&self, question: &Question) -> Decision {
-        let who = self.subject(question);
-        let Opinion { is_allowed, reason } =
-            self.authorizer.explain(&attributes(&who, question), selection(question));
+impl CheckAuthorizer for CelAuthorizer {
+    fn decide(&self, check: &CheckAttributes) -> Decision {
+        let user = self.subject(check);
+        let AccessDecision { is_allowed, reason } =
+            self.authorizer.explain(&attributes(&user, check), selection(check));
         let mut decision = Decision { is_allowed, reason, error: String::new() };
-        if is_allowed || self.authorizer.reviewer().is_none() {
+        if is_allowed || self.authorizer.webhook().is_none() {
             return decision;
         }
         let mut decisions = self.decisions.lock();
-        match decisions.answers.get(question).cloned() {
+        match decisions.cached.get(check).cloned() {
             Some(answer) if answer.is_allowed => return answer,
             Some(answer) => {
                 let reasons = [decision.reason, answer.reason];
@@ -78,32 +78,32 @@ impl Authority for CelAuthorizer {
                 (decision.reason, decision.error) = (given.join("\n"), answer.error);
             }
             None => {
-                decisions.next.get_or_insert_with(|| question.clone());
+                decisions.pending.get_or_insert_with(|| check.clone());
             }
         }
         decision
     }
 }
 
-fn selection(question: &Question) -> Selection<'_> {
-    Selection { fields: &question.field_selector, labels: &question.label_selector }
+fn selection(check: &CheckAttributes) -> RawSelectors<'_> {
+    RawSelectors { fields: &check.field_selector, labels: &check.label_selector }
 }
 
-fn attributes<'a>(who: &'a UserInfo, question: &'a Question) -> Attributes<'a> {
-    fn given(text: &str) -> Option<&str> {
+fn attributes<'a>(user: &'a UserInfo, check: &'a CheckAttributes) -> Attributes<'a> {
+    fn non_empty(text: &str) -> Option<&str> {
         Some(text).filter(|text| !text.is_empty())
     }
-    let target = match &question.path {
+    let target = match &check.path {
         Some(path) => Target::Path(path),
         None => Target::Resource {
-            group: &question.group,
-            plural: &question.resource,
-            subresource: given(&question.subresource),
-            namespace: given(&question.namespace),
-            name: given(&question.name),
+            group: &check.group,
+            plural: &check.resource,
+            subresource: non_empty(&check.subresource),
+            namespace: non_empty(&check.namespace),
+            name: non_empty(&check.name),
         },
     };
-    Attributes { user: &who.name, groups: &who.groups, verb: &question.verb, target }
+    Attributes { user: &user.name, groups: &user.groups, verb: &check.verb, target }
 }
 
 #[cfg(test)]
@@ -124,12 +124,16 @@ mod tests {
         let cel_authorizer =
             CelAuthorizer::new(Authorizer::with(index), UserInfo::new("system:node:a", ["system:nodes"]));
         let list = |selector: &str| {
-            let question = Question { resource: "pods".into(), verb: "list".into(), ..Question::default() };
-            cel_authorizer.decide(&Question { field_selector: selector.into(), ..question })
+            let check = CheckAttributes {
+                resource: "pods".into(),
+                verb: "list".into(),
+                ..CheckAttributes::default()
+            };
+            cel_authorizer.decide(&CheckAttributes { field_selector: selector.into(), ..check })
         };
         assert!(list("spec.nodeName=a").is_allowed);
         let refused = list("spec.nodeName=b");
         assert_eq!(refused.reason, "can only list/watch pods with spec.nodeName field selector");
-        assert!(!refused.is_allowed && cel_authorizer.unanswered().is_none());
+        assert!(!refused.is_allowed && cel_authorizer.take_pending().is_none());
     }
 }

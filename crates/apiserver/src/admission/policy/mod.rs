@@ -19,15 +19,15 @@ use coracle_api::schema::Schema;
 use coracle_api::status::Status;
 use coracle_machinery::cel::{Program, Type};
 use coracle_machinery::managed;
-use coracle_plan::admission::matching::{Request, takes};
+use coracle_plan::admission::matching::{Request, matches_request};
 use serde_json::Value;
 
-use crate::admission::compiled::Compiled;
+use crate::admission::compiled::CompileCache;
 use crate::admission::{Attributes, Handles, Operation, items};
-use crate::resources::{InternalObject, Row, ServedObject};
+use crate::resources::{InternalObject, ResourceRow, ServedObject};
 use crate::storage::{Codec as _, Object};
 
-use params::{ParamsError, parameters};
+use params::{ParamsError, resolve_params};
 
 pub(super) use mutating::Mutating;
 pub(super) use scope::Scope;
@@ -55,7 +55,7 @@ impl Policy {
     pub(super) fn new(object: &Value) -> Self {
         let spec = object.get("spec").cloned().unwrap_or_default();
         let mut sources = Vec::new();
-        gather(&spec, &mut sources);
+        collect_expressions(&spec, &mut sources);
         let known = VARIABLES.map(|name| (name, Type::Dyn));
         let programs = sources.into_iter().map(|source| {
             let program = Program::compile(&source, &known);
@@ -65,13 +65,13 @@ impl Policy {
     }
 
     /// Whether a failure refuses the request.
-    pub(super) fn is_strict(&self) -> bool {
+    pub(super) fn fails_closed(&self) -> bool {
         meta::text(&self.spec, "failurePolicy") != "Ignore"
     }
 }
 
 /// Collects every expression below a value.
-fn gather(value: &Value, sources: &mut Vec<String>) {
+fn collect_expressions(value: &Value, sources: &mut Vec<String>) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
@@ -79,11 +79,11 @@ fn gather(value: &Value, sources: &mut Vec<String>) {
                     Some(source) if name == "expression" || name.ends_with("Expression") => {
                         sources.push(source.to_owned());
                     }
-                    _ => gather(value, sources),
+                    _ => collect_expressions(value, sources),
                 }
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| gather(item, sources)),
+        Value::Array(items) => items.iter().for_each(|item| collect_expressions(item, sources)),
         _ => {}
     }
 }
@@ -93,7 +93,7 @@ pub(super) struct PolicyInvocation {
     pub(super) policy: Arc<Policy>,
     pub(super) binding: Value,
     /// The resource by which the rules took the write.
-    pub(super) seen: Arc<Row>,
+    pub(super) matched: Arc<ResourceRow>,
     /// The namespace of the object; null for what has none.
     pub(super) namespace: Value,
     /// The parameters, or why there are none.
@@ -103,8 +103,8 @@ pub(super) struct PolicyInvocation {
 impl PolicyInvocation {
     /// What is stored, as the rules that took the write name it; null where there is nothing, or no way to
     /// that form.
-    pub(super) fn before(&self, attributes: &Attributes<'_>) -> Value {
-        attributes.old.map(|old| self.shown(attributes, old.clone())).unwrap_or_default()
+    pub(super) fn old_object(&self, attributes: &Attributes<'_>) -> Value {
+        attributes.old.map(|old| self.to_matched_version(attributes, old.clone())).unwrap_or_default()
     }
 
     /// The object that a write makes, in the same form and with its managers; null for a deletion.
@@ -113,22 +113,22 @@ impl PolicyInvocation {
             return Value::Null;
         }
         let mut object = object.clone();
-        if !attributes.managers.is_null() {
-            meta::set(&mut object, "managedFields", attributes.managers.clone());
+        if !attributes.managed_fields.is_null() {
+            meta::set(&mut object, "managedFields", attributes.managed_fields.clone());
         }
-        self.shown(attributes, object)
+        self.to_matched_version(attributes, object)
     }
 
     /// Schema and kind of [`PolicyInvocation::new_object`].
     ///
     /// # Errors
     /// 500 for connections, of which nothing can be changed.
-    fn form<'a>(&'a self, attributes: &'a Attributes<'_>) -> Result<(&'a Schema, Gvk), Status> {
-        let own = attributes.form()?;
-        if attributes.spoken().is_some() {
+    fn object_type<'a>(&'a self, attributes: &'a Attributes<'_>) -> Result<(&'a Schema, Gvk), Status> {
+        let own = attributes.internal_type()?;
+        if attributes.subresource_type().is_some() {
             return Ok(own);
         }
-        Ok((self.seen.schema.get()?, self.seen.resource.gvk()))
+        Ok((self.matched.schema.get()?, self.matched.resource.gvk()))
     }
 
     /// The form that the server works on, of what somebody has made of [`PolicyInvocation::new_object`].
@@ -140,26 +140,26 @@ impl PolicyInvocation {
         attributes: &Attributes<'_>,
         mut served: Value,
     ) -> Result<Value, Status> {
-        if !attributes.managers.is_null() {
+        if !attributes.managed_fields.is_null() {
             meta::set(&mut served, "managedFields", Value::Null);
         }
         if !attributes.row.is_custom() {
-            return Ok(self.seen.to_internal(ServedObject(served))?.0);
+            return Ok(self.matched.to_internal(ServedObject(served))?.0);
         }
-        if attributes.spoken().is_some() {
+        if attributes.subresource_type().is_some() {
             return Ok(served);
         }
         // What the server works on of a custom resource is what is served.
-        Ok(attributes.row.convert_from(&self.seen, InternalObject(served))?.0)
+        Ok(attributes.row.convert_from(&self.matched, InternalObject(served))?.0)
     }
 
-    fn shown(&self, attributes: &Attributes<'_>, mut object: Value) -> Value {
+    fn to_matched_version(&self, attributes: &Attributes<'_>, mut object: Value) -> Value {
         managed::parse_fields_v1(&mut object);
         // The Scale of a custom object is the same in all of its versions.
-        if attributes.row.is_custom() && attributes.spoken().is_some() {
+        if attributes.row.is_custom() && attributes.subresource_type().is_some() {
             return object;
         }
-        self.seen.convert_from(attributes.row, InternalObject(object)).unwrap_or_default().0
+        self.matched.convert_from(attributes.row, InternalObject(object)).unwrap_or_default().0
     }
 }
 
@@ -167,12 +167,12 @@ impl PolicyInvocation {
 pub(super) struct Policies {
     plural: &'static str,
     bindings: &'static str,
-    compiled: Compiled<Policy>,
+    compiled: CompileCache<Policy>,
 }
 
 impl Policies {
     fn new(plural: &'static str, bindings: &'static str) -> Self {
-        Self { plural, bindings, compiled: Compiled::default() }
+        Self { plural, bindings, compiled: CompileCache::default() }
     }
 
     /// Whether a write is judged at all: questions about tokens and rights are not.
@@ -188,43 +188,45 @@ impl Policies {
         object: &Value,
         handles: &Handles,
     ) -> Result<Vec<PolicyInvocation>, Status> {
-        let stored = handles.lister.everything(GROUP, self.plural).await?;
+        let stored = handles.lister.list(GROUP, self.plural).await?;
         if stored.is_empty() {
             return Ok(Vec::new());
         }
         // Boxed, like what is done with the cases: every write asks, and hardly any is concerned.
-        Box::pin(self.concerned(&stored, attributes, object, handles)).await
+        Box::pin(self.match_policies(&stored, attributes, object, handles)).await
     }
 
-    async fn concerned(
+    async fn match_policies(
         &self,
         stored: &[Arc<Object>],
         attributes: &Attributes<'_>,
         object: &Value,
         handles: &Handles,
     ) -> Result<Vec<PolicyInvocation>, Status> {
-        let bindings = handles.lister.everything(GROUP, self.bindings).await?;
+        let bindings = handles.lister.list(GROUP, self.bindings).await?;
         let bindings: Vec<Value> = bindings.iter().filter_map(|binding| binding.value()).collect();
         let namespace = namespace_of(attributes, handles).await?;
         let mut invocations = Vec::new();
-        for policy in self.compiled.of(stored, Policy::new) {
-            let Some(seen) =
-                matched(policy.spec.get("matchConstraints"), attributes, object, &namespace, handles)
+        for policy in self.compiled.get_or_compile(stored, Policy::new) {
+            let Some(matched_row) =
+                match_resource(policy.spec.get("matchConstraints"), attributes, object, &namespace, handles)
             else {
                 continue;
             };
             let own = |binding: &&Value| {
                 let spec = binding.get("spec").unwrap_or(&Value::Null);
                 meta::text(spec, "policyName") == policy.name
-                    && matched(spec.get("matchResources"), attributes, object, &namespace, handles).is_some()
+                    && match_resource(spec.get("matchResources"), attributes, object, &namespace, handles)
+                        .is_some()
             };
             for binding in bindings.iter().filter(own) {
-                let found = parameters(&policy.spec, binding, attributes, handles).await;
-                let found = found.map_or_else(|why| vec![Err(why)], |all| all.into_iter().map(Ok).collect());
+                let found = resolve_params(&policy.spec, binding, attributes, handles).await;
+                let found =
+                    found.map_or_else(|error| vec![Err(error)], |all| all.into_iter().map(Ok).collect());
                 invocations.extend(found.into_iter().map(|params| PolicyInvocation {
                     policy: policy.clone(),
                     binding: binding.clone(),
-                    seen: seen.clone(),
+                    matched: matched_row.clone(),
                     namespace: namespace.clone(),
                     params,
                 }));
@@ -245,16 +247,16 @@ pub(super) async fn namespace_of(attributes: &Attributes<'_>, handles: &Handles)
 
 /// The resource by which `chosen`, a `MatchResources`, takes a write: the request's own, or another
 /// version or group that shows the same objects.
-pub(super) fn matched(
-    chosen: Option<&Value>,
+pub(super) fn match_resource(
+    criteria: Option<&Value>,
     attributes: &Attributes<'_>,
     object: &Value,
     namespace: &Value,
     handles: &Handles,
-) -> Option<Arc<Row>> {
+) -> Option<Arc<ResourceRow>> {
     let index = handles.lister.resources();
     let own = &attributes.row.resource;
-    let is_exact = chosen.is_some_and(|chosen| meta::text(chosen, "matchPolicy") == "Exact");
+    let is_exact = criteria.is_some_and(|criteria| meta::text(criteria, "matchPolicy") == "Exact");
     let request = Request {
         operation: attributes.operation.as_str(),
         group: &own.group,
@@ -267,19 +269,19 @@ pub(super) fn matched(
         old: attributes.old,
     };
     let row = index.find(&own.group, &own.version, &own.plural)?;
-    if takes(chosen, &request) {
+    if matches_request(criteria, &request) {
         return Some(row.clone());
     }
     let mut others = index.rows().filter(|other| !is_exact && other.stored.path() == row.stored.path());
     let other = others.find(|other| {
         let resource = &other.resource;
         let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
-        takes(chosen, &Request { group, version, plural, ..request })
+        matches_request(criteria, &Request { group, version, plural, ..request })
     });
     other.cloned()
 }
 
 /// The items of a list of a policy's spec.
-fn list<'a>(policy: &'a Policy, key: &str) -> &'a [Value] {
+fn spec_items<'a>(policy: &'a Policy, key: &str) -> &'a [Value] {
     items(&policy.spec, key)
 }

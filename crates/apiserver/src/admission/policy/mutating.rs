@@ -7,13 +7,13 @@ use coracle_api::meta::{self, name, text};
 use coracle_api::status::Status;
 use coracle_machinery::cel::CelValue;
 use coracle_machinery::decode;
-use coracle_machinery::managed::{self, Reset, Writer};
+use coracle_machinery::managed::{self, ResetFields, Writer};
 use coracle_machinery::patch;
 use serde_json::Value;
 
 use super::scope::{ExpressionError, Scope};
-use super::{Policies, PolicyInvocation, list};
-use crate::admission::{Attributes, Handles, Operation, Plugin, fitted};
+use super::{Policies, PolicyInvocation, spec_items};
+use crate::admission::{Attributes, Handles, Operation, Plugin, normalize_mutated};
 
 /// The plugin.
 pub(in crate::admission) struct Mutating(Policies);
@@ -37,30 +37,30 @@ impl Plugin for Mutating {
         handles: &Handles,
     ) -> Result<(), Status> {
         let invocations = self.0.invocations(attributes, object, handles).await?;
-        let mut faults = Vec::new();
+        let mut failures = Vec::new();
         for invocation in invocations {
-            Box::pin(run(&invocation, attributes, object, handles, &mut faults)).await?;
+            Box::pin(apply_policy(&invocation, attributes, object, handles, &mut failures)).await?;
             if text(&invocation.policy.spec, "reinvocationPolicy") == "IfNeeded" {
-                attributes.notes.leave(invocation.id(), object);
+                attributes.output.record_invocation(invocation.id(), object);
             }
         }
-        refuse(attributes, faults)
+        reject_failures(attributes, failures)
     }
 
-    async fn readmit(
+    async fn reinvoke(
         &self,
         attributes: &Attributes<'_>,
         object: &mut Value,
         handles: &Handles,
     ) -> Result<(), Status> {
         let invocations = self.0.invocations(attributes, object, handles).await?;
-        let mut faults = Vec::new();
+        let mut failures = Vec::new();
         for invocation in invocations {
-            if attributes.notes.is_overtaken(&invocation.id(), object) {
-                Box::pin(run(&invocation, attributes, object, handles, &mut faults)).await?;
+            if attributes.output.should_reinvoke(&invocation.id(), object) {
+                Box::pin(apply_policy(&invocation, attributes, object, handles, &mut failures)).await?;
             }
         }
-        refuse(attributes, faults)
+        reject_failures(attributes, failures)
     }
 }
 
@@ -70,8 +70,8 @@ enum MutationError {
     #[error(transparent)]
     Expression(#[from] ExpressionError),
     /// What the expression comes to has no form in JSON.
-    #[error("{why}")]
-    Value { why: String },
+    #[error("{message}")]
+    Value { message: String },
     #[error("JSON Patch: {0}")]
     Patch(#[source] Status),
     /// The object is none that a configuration could be applied to.
@@ -87,26 +87,26 @@ enum MutationError {
 }
 
 /// Something that went wrong with a policy whose failures refuse the write.
-struct Fault {
+struct PolicyFailure {
     message: String,
     reason: &'static str,
 }
 
 /// Refuses a write for what has gone wrong with policies, in the words of the first fault.
-fn refuse(attributes: &Attributes<'_>, mut faults: Vec<Fault>) -> Result<(), Status> {
+fn reject_failures(attributes: &Attributes<'_>, mut failures: Vec<PolicyFailure>) -> Result<(), Status> {
     // Bindings that are wrong are found before any policy runs.
-    faults.sort_by_key(|fault| fault.reason != CONFIGURATION);
-    let Some(first) = faults.first() else { return Ok(()) };
+    failures.sort_by_key(|failure| failure.reason != CONFIGURATION_REASON);
+    let Some(first) = failures.first() else { return Ok(()) };
     let mut status = attributes.forbidden("");
     first.reason.clone_into(&mut status.reason);
     status.message.clone_from(&first.message);
-    Err(faults.iter().fold(status, |status, fault| status.with_cause("", fault.message.as_str(), "")))
+    Err(failures.iter().fold(status, |status, failure| status.with_cause("", failure.message.as_str(), "")))
 }
 
 /// The reason of refusals for a wrong binding.
-const CONFIGURATION: &str = "Forbidden";
+const CONFIGURATION_REASON: &str = "Forbidden";
 /// That for an expression that fails, or makes what cannot be used.
-const EXPRESSION: &str = "Invalid";
+const EXPRESSION_REASON: &str = "Invalid";
 
 impl PolicyInvocation {
     /// The policy and its binding.
@@ -119,48 +119,54 @@ impl PolicyInvocation {
 ///
 /// # Errors
 /// For what is no object of its kind any more, whatever the policy says of failures.
-async fn run(
+async fn apply_policy(
     invocation: &PolicyInvocation,
     attributes: &Attributes<'_>,
     object: &mut Value,
     handles: &Handles,
-    faults: &mut Vec<Fault>,
+    failures: &mut Vec<PolicyFailure>,
 ) -> Result<(), Status> {
     let (policy, binding) = (&invocation.policy, name(&invocation.binding));
-    let mut fail = |reason, why: &dyn Display| {
-        let message = format!("policy '{}' with binding '{binding}' denied request: {why}", policy.name);
-        faults.extend(policy.is_strict().then_some(Fault { message, reason }));
+    let mut fail = |reason, error: &dyn Display| {
+        let message = format!("policy '{}' with binding '{binding}' denied request: {error}", policy.name);
+        failures.extend(policy.fails_closed().then_some(PolicyFailure { message, reason }));
     };
     let params = match &invocation.params {
         Ok(params) => params,
-        Err(why) => {
-            fail(CONFIGURATION, &format_args!("failed to configure binding: {why}"));
+        Err(error) => {
+            fail(CONFIGURATION_REASON, &format_args!("failed to configure binding: {error}"));
             return Ok(());
         }
     };
     match Scope::new(invocation, params, attributes, object, handles).meets_conditions().await {
         Ok(true) => {}
         Ok(false) => return Ok(()),
-        Err(why) => {
-            fail(EXPRESSION, &why);
+        Err(error) => {
+            fail(EXPRESSION_REASON, &error);
             return Ok(());
         }
     }
-    for mutation in list(policy, "mutations") {
+    for mutation in spec_items(policy, "mutations") {
         // Each mutation sees what those before it have made.
         let mut scope = Scope::new(invocation, params, attributes, object, handles);
         scope.define_variables().await;
         let is_patch = text(mutation, "patchType") == "JSONPatch";
-        let way = mutation.get(if is_patch { "jsonPatch" } else { "applyConfiguration" });
-        let source = way.map(|way| text(way, "expression")).unwrap_or_default();
-        let wanted = scope.run(source).await.map_err(MutationError::from).and_then(|wanted| json_of(&wanted));
-        let shown = scope.into_object();
-        let made = wanted.and_then(|wanted| {
-            if is_patch { patched(shown, &wanted) } else { lay_over(invocation, attributes, shown, wanted) }
+        let patch_spec = mutation.get(if is_patch { "jsonPatch" } else { "applyConfiguration" });
+        let source = patch_spec.map(|patch_spec| text(patch_spec, "expression")).unwrap_or_default();
+        let result = scope.run(source).await.map_err(MutationError::from).and_then(|result| json_of(&result));
+        let current = scope.into_object();
+        let mutated = result.and_then(|result| {
+            if is_patch {
+                apply_json_patch(current, &result)
+            } else {
+                apply_configuration(invocation, attributes, current, result)
+            }
         });
-        match made {
-            Ok(made) => attributes.notes.replace(object, settled(invocation, attributes, made)?),
-            Err(why) => fail(EXPRESSION, &why),
+        match mutated {
+            Ok(mutated) => {
+                attributes.output.replace(object, decode_mutated(invocation, attributes, mutated)?)
+            }
+            Err(error) => fail(EXPRESSION_REASON, &error),
         }
     }
     Ok(())
@@ -170,62 +176,63 @@ async fn run(
 ///
 /// # Errors
 /// For what is no object of its kind any more.
-fn settled(
+fn decode_mutated(
     invocation: &PolicyInvocation,
     attributes: &Attributes<'_>,
-    mut made: Value,
+    mut mutated: Value,
 ) -> Result<Value, Status> {
     let mut unknown = Vec::new();
-    if invocation.seen.is_converted() {
+    if invocation.matched.is_converted() {
         // On the way from another form it would get lost unnoticed.
-        let (schema, _) = invocation.form(attributes)?;
-        unknown = decode::patched(&mut made, schema).map_err(Status::internal)?;
+        let (schema, _) = invocation.object_type(attributes)?;
+        unknown = decode::patched(&mut mutated, schema).map_err(Status::internal)?;
     }
-    let (made, mut more) = fitted(attributes, invocation.to_internal(attributes, made)?)?;
+    let (mutated, mut more) = normalize_mutated(attributes, invocation.to_internal(attributes, mutated)?)?;
     unknown.append(&mut more);
     if !unknown.is_empty() && !attributes.row.is_custom() {
         return Err(Status::internal(format!("strict decoding error: {}", unknown.join(", "))));
     }
-    Ok(made)
+    Ok(mutated)
 }
 
 /// The object after a JSON patch; the same as before when a test in the patch fails.
-fn patched(object: Value, operations: &Value) -> Result<Value, MutationError> {
-    let made = patch::json_if(&object, operations.to_string().as_bytes()).map_err(MutationError::Patch)?;
-    Ok(made.unwrap_or(object))
+fn apply_json_patch(object: Value, operations: &Value) -> Result<Value, MutationError> {
+    let mutated = patch::json_if_tests_pass(&object, operations.to_string().as_bytes())
+        .map_err(MutationError::Patch)?;
+    Ok(mutated.unwrap_or(object))
 }
 
 fn json_of(value: &CelValue) -> Result<Value, MutationError> {
     // The error borrows the value.
-    value.json().map_err(|error| MutationError::Value { why: error.to_string() })
+    value.json().map_err(|error| MutationError::Value { message: error.to_string() })
 }
 
 /// Merges a statement into an object as server-side apply does, but for who owns what, and for what would be
 /// replaced whole.
-fn lay_over(
+fn apply_configuration(
     invocation: &PolicyInvocation,
     attributes: &Attributes<'_>,
     mut object: Value,
-    mut stated: Value,
+    mut configuration: Value,
 ) -> Result<Value, MutationError> {
-    let (schema, gvk) = invocation.form(attributes)?;
-    let fields = managed::atomics(&stated, schema);
+    let (schema, gvk) = invocation.object_type(attributes)?;
+    let fields = managed::atomics(&configuration, schema);
     if !fields.is_empty() {
         return Err(MutationError::Atomic { fields });
     }
-    meta::set_type(&mut stated, &gvk.api_version(), &gvk.kind);
+    meta::set_type(&mut configuration, &gvk.api_version(), &gvk.kind);
     let writer = Writer {
         manager: "mutating-admission-policy",
         api_version: &gvk.api_version(),
         subresource: "",
-        reset: Reset::Except(&[]),
+        reset: ResetFields::Except(&[]),
         now: crate::clock::now(),
     };
     meta::set(&mut object, "managedFields", Value::Null);
-    let made = managed::apply(Some(&object), &stated, schema, &gvk, &writer, true);
-    let mut made = made.map_err(MutationError::Apply)?;
-    meta::set(&mut made, "managedFields", Value::Null);
-    Ok(made)
+    let mutated = managed::apply(Some(&object), &configuration, schema, &gvk, &writer, true);
+    let mut mutated = mutated.map_err(MutationError::Apply)?;
+    meta::set(&mut mutated, "managedFields", Value::Null);
+    Ok(mutated)
 }
 
 #[cfg(test)]
@@ -244,7 +251,7 @@ mod tests {
             (json!([{"op": "remove", "path": "/c/d"}, test(2)]), None),
         ];
         for (operations, want) in rows {
-            assert_eq!(patched(object.clone(), &operations).ok(), want, "{operations}");
+            assert_eq!(apply_json_patch(object.clone(), &operations).ok(), want, "{operations}");
         }
     }
 }

@@ -29,7 +29,7 @@ pub(in crate::admission) enum ParamsError {
 ///
 /// # Errors
 /// When they are not to be found.
-pub(super) async fn parameters(
+pub(super) async fn resolve_params(
     policy: &Value,
     binding: &Value,
     attributes: &Attributes<'_>,
@@ -59,7 +59,7 @@ pub(super) async fn parameters(
         "" => {
             let selector = reference.get("selector").unwrap_or(&Value::Null);
             let selector = LabelSelector::from_json(selector).map_err(|_| ParamsError::Selector)?;
-            let all = handles.lister.everything(group, plural).await?;
+            let all = handles.lister.list(group, plural).await?;
             let within = all.iter().filter(|object| namespace.is_empty() || object.namespace() == namespace);
             within
                 .filter(|object| selector.matches_with(|key| object.attributes.label(key)))

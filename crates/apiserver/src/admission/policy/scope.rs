@@ -4,28 +4,28 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use coracle_api::meta::text;
-use coracle_machinery::cel::{Budget, CelValue, Program, Question, authorizer, dynamic};
+use coracle_machinery::cel::{Budget, CelValue, CheckAttributes, Program, authorizer, dynamic};
 use serde_json::{Map, Value};
 
 use super::cel_authorizer::CelAuthorizer;
-use super::{Policy, PolicyInvocation, list};
+use super::{Policy, PolicyInvocation, spec_items};
 use crate::admission::{Attributes, Handles, review};
 
 /// Most questions of one expression that the authorization webhook is asked, one after the other. No
 /// expression can pay for a third with kube-apiserver.
-const QUESTIONS_MAX: usize = 2;
+const WEBHOOK_CALLS_MAX: usize = 2;
 
 /// Why an expression has no value, as kube-apiserver words it.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::admission) enum ExpressionError {
     /// It does not compile.
-    #[error("{why}")]
-    Compile { why: String },
+    #[error("{message}")]
+    Compile { message: String },
     /// The policy has no such expression.
     #[error("the expression was not compiled")]
     Missing,
-    #[error("expression '{expression}' resulted in error: {why}")]
-    Evaluate { expression: String, why: String },
+    #[error("expression '{expression}' resulted in error: {message}")]
+    Evaluate { expression: String, message: String },
     /// It needs a variable of the policy that has no value itself.
     #[error(
         "expression '{expression}' resulted in error: composited variable {variable:?} fails to evaluate: {source}"
@@ -64,20 +64,20 @@ impl<'a> Scope<'a> {
             budget: Budget::default(),
         };
         scope.set("object", invocation.new_object(attributes, object));
-        scope.set("oldObject", invocation.before(attributes));
-        scope.set("request", review::request(attributes, &invocation.seen));
+        scope.set("oldObject", invocation.old_object(attributes));
+        scope.set("request", review::request(attributes, &invocation.matched));
         scope.set("namespaceObject", invocation.namespace.clone());
         scope.set("params", params.clone());
         let resource = &attributes.row.resource;
-        let asked = Question {
+        let asked = CheckAttributes {
             group: resource.group.to_string(),
             resource: resource.plural.to_string(),
             subresource: attributes.subresource.to_owned(),
             namespace: attributes.namespace.to_owned(),
             name: attributes.name.to_owned(),
-            ..Question::default()
+            ..CheckAttributes::default()
         };
-        scope.values.push(("authorizer", authorizer(cel_authorizer.clone(), Question::default())));
+        scope.values.push(("authorizer", authorizer(cel_authorizer.clone(), CheckAttributes::default())));
         scope.values.push(("authorizer.requestResource", authorizer(cel_authorizer, asked)));
         scope
     }
@@ -94,20 +94,20 @@ impl<'a> Scope<'a> {
     /// # Errors
     /// What went wrong, unless one of the others is false anyway.
     pub(in crate::admission) async fn meets_conditions(&mut self) -> Result<bool, ExpressionError> {
-        let mut wrong = None;
-        for condition in list(self.policy, "matchConditions") {
+        let mut last_error = None;
+        for condition in spec_items(self.policy, "matchConditions") {
             match self.run(text(condition, "expression")).await {
                 Ok(CelValue::Bool(true)) => {}
                 Ok(_) => return Ok(false),
-                Err(why) => wrong = Some(why),
+                Err(message) => last_error = Some(message),
             }
         }
-        wrong.map_or(Ok(true), Err)
+        last_error.map_or(Ok(true), Err)
     }
 
     /// Finds the values of the policy's own variables, each of which knows those before it.
     pub(super) async fn define_variables(&mut self) {
-        let variables = list(self.policy, "variables");
+        let variables = spec_items(self.policy, "variables");
         if variables.is_empty() {
             return;
         }
@@ -121,7 +121,7 @@ impl<'a> Scope<'a> {
                     sizes.insert(name.clone(), value.json().unwrap_or_default());
                     self.define(name, value);
                 }
-                Err(why) => drop(self.failed.insert(name, Arc::new(why))),
+                Err(message) => drop(self.failed.insert(name, Arc::new(message))),
             }
         }
         self.sizes.push(("variables", Value::Object(sizes)));
@@ -150,34 +150,34 @@ impl<'a> Scope<'a> {
         let policy = self.policy;
         let program = match policy.programs.get(source) {
             Some(Ok(program)) => program,
-            Some(Err(why)) => return Err(ExpressionError::Compile { why: why.clone() }),
+            Some(Err(message)) => return Err(ExpressionError::Compile { message: message.clone() }),
             None => return Err(ExpressionError::Missing),
         };
         let mut asked = 0;
         let outcome = loop {
             let budget = self.budget.clone();
             let outcome = self.evaluate(program);
-            let Some(question) = self.cel_authorizer.unanswered() else { break outcome };
-            if asked == QUESTIONS_MAX {
+            let Some(check) = self.cel_authorizer.take_pending() else { break outcome };
+            if asked == WEBHOOK_CALLS_MAX {
                 break Err("operation cancelled: actual cost limit exceeded".to_owned());
             }
-            self.cel_authorizer.query_webhook(question).await;
+            self.cel_authorizer.query_webhook(check).await;
             asked += 1;
             // However often it runs, it costs the same.
             self.budget = budget;
         };
-        outcome.map_err(|why| self.failure(source.to_owned(), why))
+        outcome.map_err(|message| self.expression_error(source.to_owned(), message))
     }
 
     /// The error of an expression of which the evaluator says `why` it has no value.
-    fn failure(&self, expression: String, why: String) -> ExpressionError {
-        let missing = why.strip_prefix("no such key: ").and_then(|name| self.failed.get_key_value(name));
+    fn expression_error(&self, expression: String, message: String) -> ExpressionError {
+        let missing = message.strip_prefix("no such key: ").and_then(|name| self.failed.get_key_value(name));
         match missing {
             Some((variable, source)) => {
                 let (variable, source) = (variable.clone(), source.clone());
                 ExpressionError::Variable { expression, variable, source }
             }
-            None => ExpressionError::Evaluate { expression, why },
+            None => ExpressionError::Evaluate { expression, message },
         }
     }
 

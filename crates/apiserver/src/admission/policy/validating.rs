@@ -7,7 +7,7 @@ use coracle_machinery::cel::CelValue;
 use serde_json::{Value, json};
 
 use super::scope::{ExpressionError, Scope};
-use super::{Policies, PolicyInvocation, list};
+use super::{Policies, PolicyInvocation, spec_items};
 use crate::admission::{Attributes, Handles, Plugin, items};
 use crate::audit;
 
@@ -30,7 +30,7 @@ struct Denial {
 
 impl Denial {
     /// One that is no validation's.
-    fn of(message: String) -> Self {
+    fn from_message(message: String) -> Self {
         Self { message, reason: String::new(), index: 0 }
     }
 }
@@ -62,11 +62,11 @@ async fn enforce(
     object: &Value,
     handles: &Handles,
 ) -> Result<(), Status> {
-    let (mut refusal, mut recorded) = (None, Vec::new());
+    let (mut rejection, mut recorded) = (None, Vec::new());
     for invocation in invocations {
         let spec = invocation.binding.get("spec").unwrap_or(&Value::Null);
         let actions: Vec<&str> = items(spec, "validationActions").iter().filter_map(Value::as_str).collect();
-        let by = format!(
+        let denied_by = format!(
             "ValidatingAdmissionPolicy '{}' with binding '{}'",
             invocation.policy.name,
             name(&invocation.binding)
@@ -74,18 +74,18 @@ async fn enforce(
         let params = match &invocation.params {
             Ok(params) => params,
             // It is refused whatever the binding has done with what is found.
-            Err(why) => {
-                let denial = Denial::of(format!("failed to configure binding: {why}"));
-                if invocation.policy.is_strict() {
-                    refusal.get_or_insert_with(|| refused(attributes, &by, &denial));
+            Err(error) => {
+                let denial = Denial::from_message(format!("failed to configure binding: {error}"));
+                if invocation.policy.fails_closed() {
+                    rejection.get_or_insert_with(|| denial_status(attributes, &denied_by, &denial));
                 }
                 continue;
             }
         };
-        for denial in judge(&invocation, params, attributes, object, handles).await {
+        for denial in evaluate(&invocation, params, attributes, object, handles).await {
             if actions.contains(&"Warn") {
-                let warning = format!("Validation failed for {by}: {}", denial.message);
-                attributes.notes.warn(warning);
+                let warning = format!("Validation failed for {denied_by}: {}", denial.message);
+                attributes.output.warn(warning);
             }
             if actions.contains(&"Audit") {
                 recorded.push(json!({
@@ -97,62 +97,64 @@ async fn enforce(
                 }));
             }
             if actions.contains(&"Deny") {
-                refusal.get_or_insert_with(|| refused(attributes, &by, &denial));
+                rejection.get_or_insert_with(|| denial_status(attributes, &denied_by, &denial));
             }
         }
     }
     if !recorded.is_empty() {
-        audit::annotate(FAILURES, || json!(recorded).to_string());
+        audit::annotate(FAILURE_ANNOTATION, || json!(recorded).to_string());
     }
-    refusal.map_or(Ok(()), Err)
+    rejection.map_or(Ok(()), Err)
 }
 
 /// The annotation of audit events that lists what bindings with the action `Audit` have found.
-const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
+const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// What a policy has against a write.
-async fn judge(
+async fn evaluate(
     invocation: &PolicyInvocation,
     params: &Value,
     attributes: &Attributes<'_>,
     object: &Value,
     handles: &Handles,
 ) -> Vec<Denial> {
-    let failed = |why: ExpressionError| invocation.policy.is_strict().then(|| Denial::of(why.to_string()));
+    let failed = |error: ExpressionError| {
+        invocation.policy.fails_closed().then(|| Denial::from_message(error.to_string()))
+    };
     let mut scope = Scope::new(invocation, params, attributes, object, handles);
     match scope.meets_conditions().await {
         Ok(true) => {}
         Ok(false) => return Vec::new(),
-        Err(why) => return failed(why).into_iter().collect(),
+        Err(error) => return failed(error).into_iter().collect(),
     }
     scope.define_variables().await;
     let mut denials = Vec::new();
-    for (index, validation) in list(&invocation.policy, "validations").iter().enumerate() {
+    for (index, validation) in spec_items(&invocation.policy, "validations").iter().enumerate() {
         match scope.run(text(validation, "expression")).await {
             Ok(CelValue::Bool(true)) => {}
             Ok(_) => denials.push(Denial {
-                message: message(&mut scope, validation).await,
+                message: failure_message(&mut scope, validation).await,
                 reason: text(validation, "reason").to_owned(),
                 index,
             }),
-            Err(why) => denials.extend(failed(why)),
+            Err(error) => denials.extend(failed(error)),
         }
     }
-    for annotation in list(&invocation.policy, "auditAnnotations") {
+    for annotation in spec_items(&invocation.policy, "auditAnnotations") {
         match scope.run(text(annotation, "valueExpression")).await {
             Ok(CelValue::String(value)) if !value.is_empty() => {
                 let key = format!("{}/{}", invocation.policy.name, text(annotation, "key"));
                 audit::annotate(key, || value.to_string());
             }
             Ok(_) => {}
-            Err(why) => denials.extend(failed(why)),
+            Err(error) => denials.extend(failed(error)),
         }
     }
     denials
 }
 
 /// What a validation says when it fails: what its expression comes to, or its text, or itself.
-async fn message(scope: &mut Scope<'_>, validation: &Value) -> String {
+async fn failure_message(scope: &mut Scope<'_>, validation: &Value) -> String {
     let source = text(validation, "messageExpression");
     if !source.is_empty()
         && let Ok(CelValue::String(message)) = scope.run(source).await
@@ -167,8 +169,8 @@ async fn message(scope: &mut Scope<'_>, validation: &Value) -> String {
     }
 }
 
-fn refused(attributes: &Attributes<'_>, by: &str, denial: &Denial) -> Status {
-    let message = format!("{by} denied request: {}", denial.message);
+fn denial_status(attributes: &Attributes<'_>, denied_by: &str, denial: &Denial) -> Status {
+    let message = format!("{denied_by} denied request: {}", denial.message);
     let mut status = attributes.forbidden(&message).with_cause("", message, "");
     (status.code, status.reason) = match denial.reason.as_str() {
         "" => (422, "Invalid".to_owned()),

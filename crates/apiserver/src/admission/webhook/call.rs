@@ -9,18 +9,18 @@ use coracle_api::meta::text;
 use coracle_api::status::{Details, Status};
 use serde_json::{Value, json};
 
-use super::{Hook, Way, is_review};
+use super::{Backend, Webhook, is_review};
 use crate::admission::policy::PolicyInvocation;
 use crate::admission::{Attributes, Handles, items, review};
 use crate::audit;
 
 /// The code of refusals that have none of their own.
-const UNSAID: u16 = 400;
+const DENIAL_CODE_DEFAULT: u16 = 400;
 
 /// Why a webhook did not let a write pass.
-pub(super) enum Failure {
+pub(super) enum CallError {
     /// It said no.
-    Refused(Box<Status>),
+    Denied(Box<Status>),
     /// It could not be asked, or said nothing that can be understood.
     Failed(String),
 }
@@ -31,8 +31,8 @@ enum ComponentError {
     #[error("this API server runs no components")]
     NoRuntime,
     /// In the words of the program that runs components.
-    #[error("{why}")]
-    Run { why: String },
+    #[error("{message}")]
+    Run { message: String },
     #[error("the answer is not JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
@@ -40,58 +40,60 @@ enum ComponentError {
 /// Asks; the answer is the review's `response`, which allows. Only who `may_change` the object may have
 /// a patch for it.
 pub(super) async fn call(
-    hook: &Hook,
-    case: &PolicyInvocation,
+    hook: &Webhook,
+    invocation: &PolicyInvocation,
     attributes: &Attributes<'_>,
     object: &Value,
     handles: &Handles,
-    may_change: bool,
-) -> Result<Value, Failure> {
-    let failed = |why: &dyn Display| Failure::Failed(format!("failed to call {}: {why}", hook.told()));
+    is_mutating: bool,
+) -> Result<Value, CallError> {
+    let failed =
+        |message: &dyn Display| CallError::Failed(format!("failed to call {}: {message}", hook.noun()));
     let version = hook.review_version().ok_or_else(|| failed(&"no known review version"))?;
     let uid = uuid::Uuid::new_v4().to_string();
-    let mut request = review::request(attributes, &case.seen);
+    let mut request = review::request(attributes, &invocation.matched);
     request["uid"] = json!(uid);
-    request["object"] = case.new_object(attributes, object);
-    request["oldObject"] = case.before(attributes);
+    request["object"] = invocation.new_object(attributes, object);
+    request["oldObject"] = invocation.old_object(attributes);
     let mut body = json!({
         "kind": "AdmissionReview",
         "apiVersion": format!("admission.k8s.io/{version}"),
         "request": request,
     });
-    let limit = hook.limit();
+    let timeout = hook.timeout();
     if let Some(faults) = &handles.faults
-        && !faults.outlasts_webhook(&hook.policy.name, limit).await
+        && !faults.wait_for_webhook(&hook.policy.name, timeout).await
     {
         return Err(failed(&"injected fault: context deadline exceeded"));
     }
-    let mut answer = match &hook.way {
-        Way::Server(Ok((server, path))) => {
-            let answer = handles.outbound.post_json(server, path, &body, limit).await;
-            answer.map_err(|error| failed(&error))?
+    let mut reply = match &hook.backend {
+        Backend::Server(Ok((server, path))) => {
+            let reply = handles.outbound.post_json(server, path, &body, timeout).await;
+            reply.map_err(|error| failed(&error))?
         }
-        Way::Server(Err(error)) => return Err(failed(error)),
-        Way::Component(image, settings) => {
+        Backend::Server(Err(error)) => return Err(failed(error)),
+        Backend::Component(image, settings) => {
             body["settings"] = settings.clone();
-            let answer = run(image, &body, limit, &hook.policy.spec, handles).await;
-            answer.map_err(|error| failed(&error))?
+            let reply = run_component(image, &body, timeout, &hook.policy.spec, handles).await;
+            reply.map_err(|error| failed(&error))?
         }
     };
-    let invalid = |why: String| Failure::Failed(format!("received invalid {} response: {why}", hook.told()));
-    if !is_review(&answer, version) {
-        let why = format!("expected a response of admission.k8s.io/{version}, Kind=AdmissionReview");
-        return Err(invalid(why));
+    let invalid =
+        |message: String| CallError::Failed(format!("received invalid {} response: {message}", hook.noun()));
+    if !is_review(&reply, version) {
+        let message = format!("expected a response of admission.k8s.io/{version}, Kind=AdmissionReview");
+        return Err(invalid(message));
     }
-    let response = answer["response"].take();
+    let response = reply["response"].take();
     if response.is_null() {
         return Err(invalid("the response was absent".to_owned()));
     }
     if version == "v1" && text(&response, "uid") != uid {
         return Err(invalid(format!("expected response.uid={uid:?}, got {:?}", text(&response, "uid"))));
     }
-    check_patch(&response, version == "v1", may_change).map_err(|why| invalid(why.to_owned()))?;
+    check_patch(&response, version == "v1", is_mutating).map_err(|message| invalid(message.to_owned()))?;
     for warning in items(&response, "warnings").iter().filter_map(Value::as_str) {
-        attributes.notes.warn(warning.to_owned());
+        attributes.output.warn(warning.to_owned());
     }
     for (key, value) in response.get("auditAnnotations").and_then(Value::as_object).into_iter().flatten() {
         let value = value.as_str().unwrap_or_default();
@@ -100,29 +102,29 @@ pub(super) async fn call(
     if response.get("allowed") == Some(&Value::Bool(true)) {
         return Ok(response);
     }
-    let mut status = refusal(hook, response.get("status"));
+    let mut status = denial_status(hook, response.get("status"));
     let is_plain = status.reason.is_empty() && response.pointer("/status/code").is_none();
-    if is_plain && matches!(hook.way, Way::Component(..)) {
+    if is_plain && matches!(hook.backend, Backend::Component(..)) {
         let forbidden = attributes.forbidden("");
         (status.code, status.reason) = (forbidden.code, forbidden.reason);
         status.details = status.details.or(forbidden.details);
     }
-    Err(Failure::Refused(Box::new(status)))
+    Err(CallError::Denied(Box::new(status)))
 }
 
 /// Has a component judge.
-async fn run(
+async fn run_component(
     image: &str,
     review: &Value,
-    limit: Duration,
+    timeout: Duration,
     spec: &Value,
     handles: &Handles,
 ) -> Result<Value, ComponentError> {
     let runtime = handles.policies.as_deref().ok_or(ComponentError::NoRuntime)?;
     let memory = spec.get("memoryMebibytes").and_then(Value::as_u64).unwrap_or(64);
-    let answer = runtime.review(image.to_owned(), review.to_string().into(), limit, memory << 20).await;
-    let answer = answer.map_err(|why| ComponentError::Run { why })?;
-    Ok(serde_json::from_slice(&answer)?)
+    let reply = runtime.review(image.to_owned(), review.to_string().into(), timeout, memory << 20).await;
+    let reply = reply.map_err(|message| ComponentError::Run { message })?;
+    Ok(serde_json::from_slice(&reply)?)
 }
 
 /// The JSON patch of a response, if it has one.
@@ -131,10 +133,10 @@ pub(super) fn patch_of(response: &Value) -> Option<Vec<u8>> {
 }
 
 /// Whether the patch of a response, or that there is none, is in order. Of old much was passed over.
-fn check_patch(response: &Value, is_v1: bool, may_change: bool) -> Result<(), &'static str> {
+fn check_patch(response: &Value, is_v1: bool, is_mutating: bool) -> Result<(), &'static str> {
     let has_patch = !text(response, "patch").is_empty();
     let kind = response.get("patchType").filter(|kind| !kind.is_null()).map(|_| text(response, "patchType"));
-    match (may_change, kind) {
+    match (is_mutating, kind) {
         (false, _) if is_v1 && has_patch => Err("validating webhook may not return response.patch"),
         (false, Some(_)) if is_v1 => Err("validating webhook may not return response.patchType"),
         (true, None) if is_v1 && has_patch => {
@@ -150,20 +152,23 @@ fn check_patch(response: &Value, is_v1: bool, may_change: bool) -> Result<(), &'
 }
 
 /// What the client is told of a refusal: the webhook's own status, as far as it makes sense.
-fn refusal(hook: &Hook, said: Option<&Value>) -> Status {
-    let said = said.unwrap_or(&Value::Null);
-    let code = said.get("code").and_then(Value::as_u64).and_then(|code| u16::try_from(code).ok());
-    let by = format!("admission {} {:?} denied the request", hook.told(), hook.policy.name);
-    let (reason, told) = (text(said, "reason"), text(said, "message"));
-    let message = match (told, reason) {
+fn denial_status(hook: &Webhook, result: Option<&Value>) -> Status {
+    let result = result.unwrap_or(&Value::Null);
+    let code = result.get("code").and_then(Value::as_u64).and_then(|code| u16::try_from(code).ok());
+    let by = format!("admission {} {:?} denied the request", hook.noun(), hook.policy.name);
+    let (reason, detail) = (text(result, "reason"), text(result, "message"));
+    let message = match (detail, reason) {
         ("", "") => format!("{by} without explanation"),
         ("", reason) => format!("{by}: {reason}"),
-        (told, _) => format!("{by}: {told}"),
+        (detail, _) => format!("{by}: {detail}"),
     };
-    let mut status =
-        Status::failure(code.filter(|code| (400..600).contains(code)).unwrap_or(UNSAID), reason, message);
+    let mut status = Status::failure(
+        code.filter(|code| (400..600).contains(code)).unwrap_or(DENIAL_CODE_DEFAULT),
+        reason,
+        message,
+    );
     let details =
-        said.get("details").and_then(|details| serde_json::from_value::<Details>(details.clone()).ok());
+        result.get("details").and_then(|details| serde_json::from_value::<Details>(details.clone()).ok());
     status.details = details.map(Box::new);
     status
 }
@@ -190,8 +195,8 @@ mod tests {
             (json!({"patchType": "JSONPatch"}), true, true, false),
             (json!({"patchType": null}), true, false, true),
         ];
-        for (response, is_v1, may_change, is_right) in rows {
-            assert_eq!(check_patch(&response, is_v1, may_change).is_ok(), is_right, "{response}");
+        for (response, is_v1, is_mutating, is_right) in rows {
+            assert_eq!(check_patch(&response, is_v1, is_mutating).is_ok(), is_right, "{response}");
         }
     }
 }

@@ -14,71 +14,71 @@ use coracle_machinery::patch;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
-use super::compiled::Compiled;
-use super::policy::{GROUP, Policy, PolicyInvocation, Scope, matched, namespace_of};
-use super::{Attributes, Operation, Plugin, fitted, items};
+use super::compiled::CompileCache;
+use super::policy::{GROUP, Policy, PolicyInvocation, Scope, match_resource, namespace_of};
+use super::{Attributes, Operation, Plugin, items, normalize_mutated};
 use crate::admission::Handles;
 use crate::outbound::{self, AddressError, Server};
 
 /// One webhook of a configuration.
-struct Hook {
+struct Webhook {
     /// Its conditions and failure policy, read as those of policies are.
     policy: Arc<Policy>,
     /// Which writes it is asked about.
-    chosen: Value,
+    criteria: Value,
     /// How it is asked.
-    way: Way,
+    backend: Backend,
 }
 
 /// How a review reaches who judges.
-enum Way {
+enum Backend {
     /// Over the network; or why not.
     Server(Result<(Server, String), AddressError>),
     /// In this process: an image, and what it is given beside the request.
     Component(String, Value),
 }
 
-impl Hook {
-    fn all(configuration: &Value) -> Vec<Self> {
+impl Webhook {
+    fn from_configuration(configuration: &Value) -> Vec<Self> {
         let each = items(configuration, "webhooks").iter().map(|webhook| {
-            let given = |key: &str| webhook.get(key).cloned().unwrap_or_default();
+            let field = |key: &str| webhook.get(key).cloned().unwrap_or_default();
             Self {
-                chosen: json!({
-                    "resourceRules": given("rules"),
-                    "namespaceSelector": given("namespaceSelector"),
-                    "objectSelector": given("objectSelector"),
-                    "matchPolicy": given("matchPolicy"),
+                criteria: json!({
+                    "resourceRules": field("rules"),
+                    "namespaceSelector": field("namespaceSelector"),
+                    "objectSelector": field("objectSelector"),
+                    "matchPolicy": field("matchPolicy"),
                 }),
-                way: Way::Server(outbound::webhook(&given("clientConfig"))),
+                backend: Backend::Server(outbound::parse_client_config(&field("clientConfig"))),
                 policy: Arc::new(Policy::new(
                     &json!({"metadata": {"name": text(webhook, "name")}, "spec": webhook}),
                 )),
             }
         });
         // A webhook without rules is never asked.
-        each.filter(|hook| !items(&hook.chosen, "resourceRules").is_empty()).collect()
+        each.filter(|hook| !items(&hook.criteria, "resourceRules").is_empty()).collect()
     }
 
     /// A policy that is a component.
-    fn component(policy: &Value) -> Vec<Self> {
+    fn from_component(policy: &Value) -> Vec<Self> {
         let spec = policy.get("spec").unwrap_or(&Value::Null);
         let settings = spec.get("settings").cloned().unwrap_or_default();
         vec![Self {
-            chosen: spec.get("matchConstraints").cloned().unwrap_or_default(),
-            way: Way::Component(text(spec, "image").to_owned(), settings),
+            criteria: spec.get("matchConstraints").cloned().unwrap_or_default(),
+            backend: Backend::Component(text(spec, "image").to_owned(), settings),
             policy: Arc::new(Policy::new(policy)),
         }]
     }
 
     /// What it is called in messages.
-    fn told(&self) -> &'static str {
-        match self.way {
-            Way::Server(_) => "webhook",
-            Way::Component(..) => "component",
+    fn noun(&self) -> &'static str {
+        match self.backend {
+            Backend::Server(_) => "webhook",
+            Backend::Component(..) => "component",
         }
     }
 
-    fn is_repeated(&self) -> bool {
+    fn is_reinvocable(&self) -> bool {
         text(&self.policy.spec, "reinvocationPolicy") == "IfNeeded"
     }
 
@@ -86,46 +86,48 @@ impl Hook {
     ///
     /// # Errors
     /// Its refusal, or its failure unless that is to be passed over.
-    async fn ask(
+    async fn invoke(
         &self,
         attributes: &Attributes<'_>,
         object: &Value,
         namespace: &Value,
         handles: &Handles,
-        may_change: bool,
+        is_mutating: bool,
     ) -> Result<Option<(PolicyInvocation, Value)>, Status> {
-        let Some(seen) = matched(Some(&self.chosen), attributes, object, namespace, handles) else {
+        let Some(matched_row) = match_resource(Some(&self.criteria), attributes, object, namespace, handles)
+        else {
             return Ok(None);
         };
-        let case = PolicyInvocation {
+        let invocation = PolicyInvocation {
             policy: self.policy.clone(),
             binding: Value::Null,
-            seen,
+            matched: matched_row,
             namespace: namespace.clone(),
             params: Ok(Value::Null),
         };
         let name = &self.policy.name;
         if !items(&self.policy.spec, "matchConditions").is_empty() {
-            match Scope::new(&case, &Value::Null, attributes, object, handles).meets_conditions().await {
+            match Scope::new(&invocation, &Value::Null, attributes, object, handles).meets_conditions().await
+            {
                 Ok(true) => {}
                 Ok(false) => return Ok(None),
-                Err(why) if self.policy.is_strict() => return Err(attributes.forbidden(why)),
+                Err(why) if self.policy.fails_closed() => return Err(attributes.forbidden(why)),
                 Err(_) => return Ok(None),
             }
         }
-        let has_effects = matches!(self.way, Way::Server(_))
+        let has_effects = matches!(self.backend, Backend::Server(_))
             && !matches!(text(&self.policy.spec, "sideEffects"), "None" | "NoneOnDryRun");
         if attributes.dry_run && has_effects {
             return Err(Status::bad_request(format!("admission webhook {name:?} does not support dry run")));
         }
-        match call::call(self, &case, attributes, object, handles, may_change).await {
-            Ok(response) => Ok(Some((case, response))),
-            Err(call::Failure::Refused(status)) => Err(*status),
-            Err(call::Failure::Failed(why)) if self.policy.is_strict() => {
-                Err(Status::internal(format_args!("failed calling {} {name:?}: {why}", self.told())))
+        match call::call(self, &invocation, attributes, object, handles, is_mutating).await {
+            Ok(response) => Ok(Some((invocation, response))),
+            Err(call::CallError::Denied(status)) => Err(*status),
+            Err(call::CallError::Failed(why)) if self.policy.fails_closed() => {
+                Err(Status::internal(format_args!("failed calling {} {name:?}: {why}", self.noun())))
             }
-            Err(call::Failure::Failed(why)) => {
-                tracing::warn!(%name, %why, "a {} failed and is passed over", self.told());
+            Err(call::CallError::Failed(why)) => {
+                tracing::warn!(%name, %why, "a {} failed and is passed over", self.noun());
                 Ok(None)
             }
         }
@@ -133,27 +135,27 @@ impl Hook {
 }
 
 /// The webhooks of all configurations of one kind, by name and in order.
-async fn hooks(
+async fn load_webhooks(
     (group, plural): (&str, &str),
-    compiled: &Compiled<Vec<Hook>>,
-    make: fn(&Value) -> Vec<Hook>,
+    compiled: &CompileCache<Vec<Webhook>>,
+    compile: fn(&Value) -> Vec<Webhook>,
     handles: &Handles,
-) -> Result<Vec<Arc<Vec<Hook>>>, Status> {
-    let stored = handles.lister.everything(group, plural).await?;
+) -> Result<Vec<Arc<Vec<Webhook>>>, Status> {
+    let stored = handles.lister.list(group, plural).await?;
     if stored.is_empty() {
         return Ok(Vec::new());
     }
-    Ok(compiled.of(&stored, make))
+    Ok(compiled.get_or_compile(&stored, compile))
 }
 
 /// Whether webhooks are asked about a write: not about themselves, or a wrong one could not be repaired.
-fn may_ask(attributes: &Attributes<'_>) -> bool {
+fn webhooks_apply(attributes: &Attributes<'_>) -> bool {
     attributes.row.resource.group != GROUP
 }
 
 /// MutatingAdmissionWebhook.
 #[derive(Default)]
-pub(super) struct Mutating(Compiled<Vec<Hook>>);
+pub(super) struct Mutating(CompileCache<Vec<Webhook>>);
 
 impl Mutating {
     async fn run(
@@ -161,31 +163,37 @@ impl Mutating {
         attributes: &Attributes<'_>,
         object: &mut Value,
         handles: &Handles,
-        is_again: bool,
+        is_reinvocation: bool,
     ) -> Result<(), Status> {
-        let configurations =
-            hooks((GROUP, "mutatingwebhookconfigurations"), &self.0, Hook::all, handles).await?;
+        let configurations = load_webhooks(
+            (GROUP, "mutatingwebhookconfigurations"),
+            &self.0,
+            Webhook::from_configuration,
+            handles,
+        )
+        .await?;
         if configurations.is_empty() {
             return Ok(());
         }
         // Boxed, since every write comes here, and few clusters have webhooks.
-        Box::pin(Self::ask_all(&configurations, attributes, object, handles, is_again)).await
+        Box::pin(Self::invoke_all(&configurations, attributes, object, handles, is_reinvocation)).await
     }
 
-    async fn ask_all(
-        configurations: &[Arc<Vec<Hook>>],
+    async fn invoke_all(
+        configurations: &[Arc<Vec<Webhook>>],
         attributes: &Attributes<'_>,
         object: &mut Value,
         handles: &Handles,
-        is_again: bool,
+        is_reinvocation: bool,
     ) -> Result<(), Status> {
         let namespace = namespace_of(attributes, handles).await?;
         for hook in configurations.iter().flat_map(|configuration| configuration.iter()) {
             let id = format!("webhook {}", hook.policy.name);
-            if is_again && !attributes.notes.is_overtaken(&id, object) {
+            if is_reinvocation && !attributes.output.should_reinvoke(&id, object) {
                 continue;
             }
-            let Some((case, response)) = hook.ask(attributes, object, &namespace, handles, true).await?
+            let Some((invocation, response)) =
+                hook.invoke(attributes, object, &namespace, handles, true).await?
             else {
                 continue;
             };
@@ -197,14 +205,15 @@ impl Mutating {
                         hook.policy.name
                     )));
                 }
-                let shown = case.new_object(attributes, object);
+                let current = invocation.new_object(attributes, object);
                 let patched =
-                    patch::json(&shown, &body).map_err(|status| Status::internal(status.message))?;
-                let (made, _) = fitted(attributes, case.to_internal(attributes, patched)?)?;
-                attributes.notes.replace(object, made);
+                    patch::json(&current, &body).map_err(|status| Status::internal(status.message))?;
+                let (mutated, _) =
+                    normalize_mutated(attributes, invocation.to_internal(attributes, patched)?)?;
+                attributes.output.replace(object, mutated);
             }
-            if hook.is_repeated() && !is_again {
-                attributes.notes.leave(id, object);
+            if hook.is_reinvocable() && !is_reinvocation {
+                attributes.output.record_invocation(id, object);
             }
         }
         Ok(())
@@ -214,7 +223,7 @@ impl Mutating {
 #[async_trait]
 impl Plugin for Mutating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
-        may_ask(attributes)
+        webhooks_apply(attributes)
     }
 
     async fn admit(
@@ -226,7 +235,7 @@ impl Plugin for Mutating {
         self.run(attributes, object, handles, false).await
     }
 
-    async fn readmit(
+    async fn reinvoke(
         &self,
         attributes: &Attributes<'_>,
         object: &mut Value,
@@ -239,28 +248,28 @@ impl Plugin for Mutating {
 /// Judges without changing anything.
 pub(super) struct Validating {
     kind: (&'static str, &'static str),
-    make: fn(&Value) -> Vec<Hook>,
-    compiled: Compiled<Vec<Hook>>,
+    compile: fn(&Value) -> Vec<Webhook>,
+    compiled: CompileCache<Vec<Webhook>>,
 }
 
 impl Validating {
     /// ValidatingAdmissionWebhook.
     pub(super) fn webhooks() -> Self {
         let kind = (GROUP, "validatingwebhookconfigurations");
-        Self { kind, make: Hook::all, compiled: Compiled::default() }
+        Self { kind, compile: Webhook::from_configuration, compiled: CompileCache::default() }
     }
 
     /// Policies that are components; none until their definition is installed.
     pub(super) fn components() -> Self {
         let kind = ("admission.coracle.dev", "wasmadmissionpolicies");
-        Self { kind, make: Hook::component, compiled: Compiled::default() }
+        Self { kind, compile: Webhook::from_component, compiled: CompileCache::default() }
     }
 }
 
 #[async_trait]
 impl Plugin for Validating {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
-        may_ask(attributes) && !attributes.row.is(self.kind.0, self.kind.1)
+        webhooks_apply(attributes) && !attributes.row.is(self.kind.0, self.kind.1)
     }
 
     async fn validate(
@@ -269,30 +278,30 @@ impl Plugin for Validating {
         object: &Value,
         handles: &Handles,
     ) -> Result<(), Status> {
-        let configurations = hooks(self.kind, &self.compiled, self.make, handles).await?;
+        let configurations = load_webhooks(self.kind, &self.compiled, self.compile, handles).await?;
         if configurations.is_empty() {
             return Ok(());
         }
         let namespace = namespace_of(attributes, handles).await?;
         let all = configurations.iter().flat_map(|configuration| configuration.iter());
-        let asked = all.map(|hook| hook.ask(attributes, object, &namespace, handles, false));
-        join_all(asked).await.into_iter().try_for_each(|answer| answer.map(drop))
+        let calls = all.map(|hook| hook.invoke(attributes, object, &namespace, handles, false));
+        join_all(calls).await.into_iter().try_for_each(|result| result.map(drop))
     }
 }
 
-impl Hook {
+impl Webhook {
     /// How long it may take.
-    fn limit(&self) -> Duration {
-        let given = |key: &str| self.policy.spec.get(key).and_then(Value::as_u64);
-        match self.way {
-            Way::Server(_) => Duration::from_secs(given("timeoutSeconds").unwrap_or(10)),
-            Way::Component(..) => Duration::from_millis(given("timeoutMilliseconds").unwrap_or(1000)),
+    fn timeout(&self) -> Duration {
+        let field = |key: &str| self.policy.spec.get(key).and_then(Value::as_u64);
+        match self.backend {
+            Backend::Server(_) => Duration::from_secs(field("timeoutSeconds").unwrap_or(10)),
+            Backend::Component(..) => Duration::from_millis(field("timeoutMilliseconds").unwrap_or(1000)),
         }
     }
 
     /// The version of the review that it wants; `None` when it knows none of ours.
     fn review_version(&self) -> Option<&str> {
-        if matches!(self.way, Way::Component(..)) {
+        if matches!(self.backend, Backend::Component(..)) {
             return Some("v1");
         }
         let versions = items(&self.policy.spec, "admissionReviewVersions").iter().filter_map(Value::as_str);

@@ -11,30 +11,30 @@ use crate::resources::SelectableFields;
 const COMMON: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 /// The schema of a custom resource in the words of OpenAPI 3.0. What every kind has is described as in `like`.
-pub(super) fn v3(row: &Resource, definition: &Value, like: &Value) -> Value {
-    let mut schema = written(row, definition);
-    describe_common(&mut schema, like, true);
-    mark(&mut schema, row, definition);
+pub(super) fn v3(resource: &Resource, definition: &Value, template: &Value) -> Value {
+    let mut schema = crd_schema(resource, definition);
+    add_common_fields(&mut schema, template, true);
+    add_extensions(&mut schema, resource, definition);
     schema
 }
 
 /// As [`v3`], in those of Swagger 2.0. Clients that check objects by it refuse members that are not named beside
 /// others, so where any is right, none is named.
-pub(super) fn v2(row: &Resource, definition: &Value, like: &Value) -> Value {
-    let mut schema = written(row, definition);
-    if swagger::is_open(&schema) {
+pub(super) fn v2(resource: &Resource, definition: &Value, template: &Value) -> Value {
+    let mut schema = crd_schema(resource, definition);
+    if swagger::preserves_unknown_fields(&schema) {
         schema = json!({ "type": "object" });
     } else {
         swagger::strip_unsupported(&mut schema);
-        describe_common(&mut schema, like, false);
+        add_common_fields(&mut schema, template, false);
     }
-    mark(&mut schema, row, definition);
+    add_extensions(&mut schema, resource, definition);
     schema
 }
 
 /// Tells by which fields the objects of a schema, or of a list's, can be selected.
-pub(super) fn mark_selectable(schema: &mut Value, row: &Resource, definition: &Value) {
-    let Some(version) = version(row, definition) else { return };
+pub(super) fn mark_selectable(schema: &mut Value, resource: &Resource, definition: &Value) {
+    let Some(version) = version(resource, definition) else { return };
     let fields = SelectableFields::of_version(version);
     let fields: Vec<Value> = fields.names().map(|name| json!({ "fieldPath": name })).collect();
     if !fields.is_empty() {
@@ -42,23 +42,24 @@ pub(super) fn mark_selectable(schema: &mut Value, row: &Resource, definition: &V
     }
 }
 
-fn mark(schema: &mut Value, row: &Resource, definition: &Value) {
-    schema["x-kubernetes-group-version-kind"] = json!([gvk(&row.group, &row.version, &row.kind)]);
-    mark_selectable(schema, row, definition);
+fn add_extensions(schema: &mut Value, resource: &Resource, definition: &Value) {
+    schema["x-kubernetes-group-version-kind"] =
+        json!([gvk(&resource.group, &resource.version, &resource.kind)]);
+    mark_selectable(schema, resource, definition);
 }
 
-fn version<'a>(row: &Resource, definition: &'a Value) -> Option<&'a Value> {
-    definition["spec"]["versions"].as_array()?.iter().find(|version| version["name"] == *row.version)
+fn version<'a>(resource: &Resource, definition: &'a Value) -> Option<&'a Value> {
+    definition["spec"]["versions"].as_array()?.iter().find(|version| version["name"] == *resource.version)
 }
 
-fn written(row: &Resource, definition: &Value) -> Value {
-    let schema = version(row, definition).and_then(|version| version.pointer("/schema/openAPIV3Schema"));
+fn crd_schema(resource: &Resource, definition: &Value) -> Value {
+    let schema = version(resource, definition).and_then(|version| version.pointer("/schema/openAPIV3Schema"));
     schema.filter(|schema| schema.is_object()).cloned().unwrap_or_else(|| json!({ "type": "object" }))
 }
 
-fn describe_common(schema: &mut Value, like: &Value, names_open: bool) {
-    let common = COMMON.map(|name| (name, like["properties"][name].clone()));
-    embed(schema, &common, names_open);
+fn add_common_fields(schema: &mut Value, template: &Value, include_open: bool) {
+    let common = COMMON.map(|name| (name, template["properties"][name].clone()));
+    add_embedded_fields(schema, &common, include_open);
     for (name, described) in common {
         schema["properties"][name] = described;
     }
@@ -66,19 +67,21 @@ fn describe_common(schema: &mut Value, like: &Value, names_open: bool) {
 
 /// Describes the `common` fields of whole objects within a custom resource; of those that may have any member only
 /// if `names_open`.
-fn embed(schema: &mut Value, common: &[(&str, Value)], names_open: bool) {
+fn add_embedded_fields(schema: &mut Value, common: &[(&str, Value)], include_open: bool) {
     let Some(keywords) = schema.as_object_mut() else { return };
     for (name, value) in keywords.iter_mut() {
         match (name.as_str(), value) {
             ("properties", Value::Object(properties)) => {
-                properties.values_mut().for_each(|property| embed(property, common, names_open));
+                properties
+                    .values_mut()
+                    .for_each(|property| add_embedded_fields(property, common, include_open));
             }
-            ("items" | "additionalProperties", inner) => embed(inner, common, names_open),
+            ("items" | "additionalProperties", inner) => add_embedded_fields(inner, common, include_open),
             _ => {}
         }
     }
     let is_object = schema.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true));
-    if !is_object || (!names_open && swagger::is_open(schema)) {
+    if !is_object || (!include_open && swagger::preserves_unknown_fields(schema)) {
         return;
     }
     for (name, described) in common {
@@ -99,13 +102,13 @@ mod tests {
 
     /// What both versions of OpenAPI say of a kind with a schema.
     fn described(schema: &Value) -> [Value; 2] {
-        let mut row = coracle_api::resource::find("apps", "v1", "deployments").unwrap().clone();
-        row.group = "gold.test".into();
+        let mut resource = coracle_api::resource::find("apps", "v1", "deployments").unwrap().clone();
+        resource.group = "gold.test".into();
         let version = json!({"name": "v1", "schema": {"openAPIV3Schema": schema},
             "selectableFields": [{"jsonPath": ".spec.colour"}]});
         let definition = json!({"spec": {"versions": [{"name": "v0"}, version]}});
-        let like = json!({"properties": {"apiVersion": {}, "kind": {}, "metadata": {}}});
-        [v2(&row, &definition, &like), v3(&row, &definition, &like)]
+        let template = json!({"properties": {"apiVersion": {}, "kind": {}, "metadata": {}}});
+        [v2(&resource, &definition, &template), v3(&resource, &definition, &template)]
     }
 
     #[test]

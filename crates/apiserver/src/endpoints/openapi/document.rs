@@ -21,7 +21,7 @@ const CONFIG_MAP: &str = "io.k8s.api.core.v1.ConfigMap";
 
 /// What the document of a group version is made of.
 pub(super) struct Source {
-    pub(super) rows: Vec<Resource>,
+    pub(super) resources: Vec<Resource>,
     /// Definitions of custom resources, by plural.
     pub(super) custom: HashMap<String, Value>,
 }
@@ -43,30 +43,32 @@ fn definitions() -> Map<String, Value> {
 /// The OpenAPI 3.0 document of a group version.
 pub(super) fn v3(source: &Source) -> Value {
     let definitions = definitions();
-    let like = definitions.get(CONFIG_MAP).unwrap_or(&Value::Null);
+    let template = definitions.get(CONFIG_MAP).unwrap_or(&Value::Null);
     let mut schemas = Map::new();
     let mut paths = Map::new();
     let (status, options) = (format!("{META}.Status"), format!("{META}.DeleteOptions"));
     let (list_meta, object_meta) = (format!("{META}.ListMeta"), format!("{META}.ObjectMeta"));
     let mut roots = vec![status, options, list_meta, object_meta];
-    for row in &source.rows {
-        let schema = schema_name(row, source);
-        let definition = source.custom.get(&*row.plural);
+    for resource in &source.resources {
+        let schema = schema_name(resource, source);
+        let definition = source.custom.get(&*resource.plural);
         match definition {
-            Some(definition) => drop(schemas.insert(schema.clone(), custom::v3(row, definition, like))),
+            Some(definition) => {
+                drop(schemas.insert(schema.clone(), custom::v3(resource, definition, template)))
+            }
             None => roots.push(schema.clone()),
         }
-        if row.has_verb("list") {
-            schemas.insert(list_name(&schema, row), list_schema(&schema, row, definition));
+        if resource.has_verb("list") {
+            schemas.insert(list_name(&schema, resource), list_schema(&schema, resource, definition));
         }
-        for sub in &row.subresources {
-            let (group, version) = kind_of(row, sub);
+        for sub in &resource.subresources {
+            let (group, version) = subresource_group_version(resource, sub);
             roots.push(Resource::definition(group, version, &sub.kind));
         }
         let strategic = definition.is_none();
-        add_paths(&mut paths, row, &schema, strategic);
-        if strategic && row.has_verb("watch") {
-            add_watches(&mut paths, row);
+        add_paths(&mut paths, resource, &schema, strategic);
+        if strategic && resource.has_verb("watch") {
+            add_watches(&mut paths, resource);
             roots.push(format!("{META}.WatchEvent"));
         }
     }
@@ -88,19 +90,20 @@ pub(super) fn v3(source: &Source) -> Value {
 pub(super) fn v2(custom: &[Source]) -> Value {
     let mut definitions = definitions();
     let mut paths = Map::new();
-    for row in resource::builtin() {
-        if row.has_verb("list") {
-            definitions.insert(list_name(&row.schema, row), list_schema(&row.schema, row, None));
+    for resource in resource::builtin() {
+        if resource.has_verb("list") {
+            definitions
+                .insert(list_name(&resource.schema, resource), list_schema(&resource.schema, resource, None));
         }
-        add_paths(&mut paths, row, &row.schema, true);
-        if row.has_verb("watch") {
-            add_watches(&mut paths, row);
+        add_paths(&mut paths, resource, &resource.schema, true);
+        if resource.has_verb("watch") {
+            add_watches(&mut paths, resource);
         }
     }
     for source in custom {
         add_custom(&mut definitions, &mut paths, source);
     }
-    paths.values_mut().for_each(|item| *item = swagger::item(item));
+    paths.values_mut().for_each(|item| *item = swagger::path_item(item));
     let mut document = json!({
         "swagger": "2.0",
         "info": { "title": "Kubernetes", "version": VERSION },
@@ -114,13 +117,13 @@ pub(super) fn v2(custom: &[Source]) -> Value {
 }
 
 fn add_custom(definitions: &mut Map<String, Value>, paths: &mut Map<String, Value>, source: &Source) {
-    let like = definitions.get(CONFIG_MAP).cloned().unwrap_or_default();
-    for row in &source.rows {
-        let Some(definition) = source.custom.get(&*row.plural) else { continue };
-        let name = schema_name(row, source);
-        definitions.insert(name.clone(), custom::v2(row, definition, &like));
-        definitions.insert(list_name(&name, row), list_schema(&name, row, Some(definition)));
-        add_paths(paths, row, &name, false);
+    let template = definitions.get(CONFIG_MAP).cloned().unwrap_or_default();
+    for resource in &source.resources {
+        let Some(definition) = source.custom.get(&*resource.plural) else { continue };
+        let name = schema_name(resource, source);
+        definitions.insert(name.clone(), custom::v2(resource, definition, &template));
+        definitions.insert(list_name(&name, resource), list_schema(&name, resource, Some(definition)));
+        add_paths(paths, resource, &name, false);
     }
 }
 
@@ -145,23 +148,23 @@ fn to_v2(value: &mut Value) {
 
 /// Name of a row's schema: for custom resources the group reversed, as in
 /// `com.example.stable.v1.CronTab`.
-fn schema_name(row: &Resource, source: &Source) -> String {
-    if !source.custom.contains_key(&*row.plural) {
-        return row.schema.to_string();
+fn schema_name(resource: &Resource, source: &Source) -> String {
+    if !source.custom.contains_key(&*resource.plural) {
+        return resource.schema.to_string();
     }
-    let reversed: Vec<&str> = row.group.rsplit('.').collect();
-    format!("{}.{}.{}", reversed.join("."), row.version, row.kind)
+    let reversed: Vec<&str> = resource.group.rsplit('.').collect();
+    format!("{}.{}.{}", reversed.join("."), resource.version, resource.kind)
 }
 
 /// Name of the schema of a row's lists.
-fn list_name(schema: &str, row: &Resource) -> String {
-    format!("{}{}", schema.strip_suffix(&*row.kind).unwrap_or(schema), row.list_kind)
+fn list_name(schema: &str, resource: &Resource) -> String {
+    format!("{}{}", schema.strip_suffix(&*resource.kind).unwrap_or(schema), resource.list_kind)
 }
 
-fn list_schema(schema: &str, row: &Resource, definition: Option<&Value>) -> Value {
-    let mut list = openapi::list_definition(schema, row);
+fn list_schema(schema: &str, resource: &Resource, definition: Option<&Value>) -> Value {
+    let mut list = openapi::list_definition(schema, resource);
     if let Some(definition) = definition {
-        custom::mark_selectable(&mut list, row, definition);
+        custom::mark_selectable(&mut list, resource, definition);
     }
     list
 }
@@ -175,31 +178,32 @@ fn reference(name: &str) -> Value {
 }
 
 /// Group and version of the kind that a subresource speaks.
-fn kind_of<'a>(row: &'a Resource, sub: &'a Subresource) -> (&'a str, &'a str) {
-    if sub.version.is_empty() { (&row.group, &row.version) } else { (&sub.group, &sub.version) }
+fn subresource_group_version<'a>(resource: &'a Resource, sub: &'a Subresource) -> (&'a str, &'a str) {
+    if sub.version.is_empty() { (&resource.group, &resource.version) } else { (&sub.group, &sub.version) }
 }
 
 /// What the paths of a resource begin with.
-fn base_of(row: &Resource) -> String {
-    let root = if row.group.is_empty() { "/api".to_owned() } else { format!("/apis/{}", row.group) };
-    format!("{root}/{}", row.version)
+fn base_path(resource: &Resource) -> String {
+    let root =
+        if resource.group.is_empty() { "/api".to_owned() } else { format!("/apis/{}", resource.group) };
+    format!("{root}/{}", resource.version)
 }
 
-fn add_paths(paths: &mut Map<String, Value>, row: &Resource, schema: &str, strategic: bool) {
-    let base = base_of(row);
-    let namespaced = row.is_namespaced();
+fn add_paths(paths: &mut Map<String, Value>, resource: &Resource, schema: &str, strategic: bool) {
+    let base = base_path(resource);
+    let namespaced = resource.is_namespaced();
     let scope = if namespaced { "/namespaces/{namespace}" } else { "" };
-    let collection = format!("{base}{scope}/{}", row.plural);
-    let own = gvk(&row.group, &row.version, &row.kind);
-    let list = list_name(schema, row);
-    let noun = format!("{}{}", if namespaced { "Namespaced" } else { "" }, row.kind);
-    let about = |named: bool, noun: String| Operations::new(row, strategic, (namespaced, named), noun);
+    let collection = format!("{base}{scope}/{}", resource.plural);
+    let own = gvk(&resource.group, &resource.version, &resource.kind);
+    let list = list_name(schema, resource);
+    let noun = format!("{}{}", if namespaced { "Namespaced" } else { "" }, resource.kind);
+    let about = |named: bool, noun: String| Operations::new(resource, strategic, (namespaced, named), noun);
 
     let mut operations = about(false, noun.clone());
-    operations.add(row.has_verb("list"), "get", "list", &own, &list);
-    operations.add(row.has_verb("create"), "post", "post", &own, schema);
+    operations.add(resource.has_verb("list"), "get", "list", &own, &list);
+    operations.add(resource.has_verb("create"), "post", "post", &own, schema);
     operations.add(
-        row.has_verb("deletecollection"),
+        resource.has_verb("deletecollection"),
         "delete",
         "deletecollection",
         &own,
@@ -207,51 +211,53 @@ fn add_paths(paths: &mut Map<String, Value>, row: &Resource, schema: &str, strat
     );
     operations.into_path(paths, collection.clone());
 
-    if namespaced && row.has_verb("list") {
-        let noun = format!("{}ForAllNamespaces", row.kind);
-        let mut everywhere = Operations::new(row, strategic, (false, false), noun);
+    if namespaced && resource.has_verb("list") {
+        let noun = format!("{}ForAllNamespaces", resource.kind);
+        let mut everywhere = Operations::new(resource, strategic, (false, false), noun);
         everywhere.add(true, "get", "list", &own, &list);
-        everywhere.into_path(paths, format!("{base}/{}", row.plural));
+        everywhere.into_path(paths, format!("{base}/{}", resource.plural));
     }
 
     let mut operations = about(true, noun.clone());
-    operations.add(row.has_verb("get"), "get", "get", &own, schema);
-    operations.add(row.has_verb("update"), "put", "put", &own, schema);
-    operations.add(row.has_verb("patch"), "patch", "patch", &own, schema);
+    operations.add(resource.has_verb("get"), "get", "get", &own, schema);
+    operations.add(resource.has_verb("update"), "put", "put", &own, schema);
+    operations.add(resource.has_verb("patch"), "patch", "patch", &own, schema);
     let status = format!("{META}.Status");
-    let deleted = if returns_deleted_object(row) { schema } else { status.as_str() };
-    operations.add(row.has_verb("delete"), "delete", "delete", &own, deleted);
+    let deleted = if returns_deleted_object(resource) { schema } else { status.as_str() };
+    operations.add(resource.has_verb("delete"), "delete", "delete", &own, deleted);
     operations.into_path(paths, format!("{collection}/{{name}}"));
 
-    for sub in &row.subresources {
-        let (group, version) = kind_of(row, sub);
+    for sub in &resource.subresources {
+        let (group, version) = subresource_group_version(resource, sub);
         let kind = gvk(group, version, &sub.kind);
-        let own = sub.kind == row.kind && group == row.group && version == row.version;
-        let speaks = if own { schema.to_owned() } else { Resource::definition(group, version, &sub.kind) };
+        let own = sub.kind == resource.kind && group == resource.group && version == resource.version;
+        let body_schema =
+            if own { schema.to_owned() } else { Resource::definition(group, version, &sub.kind) };
         let has = |verb: &str| sub.verbs.iter().any(|v| v == verb);
         // Streams: their kind is that of the query's parameters.
         let connects = sub.kind.ends_with("Options");
-        let mut operations = about(true, format!("{noun}{}", capital(&sub.name)));
+        let mut operations = about(true, format!("{noun}{}", capitalize(&sub.name)));
         for (verb, method) in
             [("get", "get"), ("create", "post"), ("update", "put"), ("patch", "patch"), ("delete", "delete")]
         {
             let action = if connects { "connect" } else { method };
-            operations.add(has(verb), method, action, &kind, &speaks);
+            operations.add(has(verb), method, action, &kind, &body_schema);
         }
         operations.into_path(paths, format!("{collection}/{{name}}/{}", sub.name));
     }
 }
 
 /// The deprecated paths on which everything is a watch. Custom resources are described without them.
-fn add_watches(paths: &mut Map<String, Value>, row: &Resource) {
-    let (base, namespaced) = (base_of(row), row.is_namespaced());
-    let (kind, event) = (gvk(&row.group, &row.version, &row.kind), format!("{META}.WatchEvent"));
+fn add_watches(paths: &mut Map<String, Value>, resource: &Resource) {
+    let (base, namespaced) = (base_path(resource), resource.is_namespaced());
+    let (kind, event) =
+        (gvk(&resource.group, &resource.version, &resource.kind), format!("{META}.WatchEvent"));
     let mut add = |path: String, action: &str, about: (bool, bool), noun: String| {
-        let mut operations = Operations::new(row, true, about, noun);
+        let mut operations = Operations::new(resource, true, about, noun);
         operations.add(true, "get", action, &kind, &event);
         operations.into_path(paths, format!("{base}/watch/{path}"));
     };
-    let (mut collection, mut noun) = (row.plural.to_string(), row.kind.to_string());
+    let (mut collection, mut noun) = (resource.plural.to_string(), resource.kind.to_string());
     if namespaced {
         add(collection.clone(), "watchlist", (false, false), format!("{noun}ListForAllNamespaces"));
         collection = format!("namespaces/{{namespace}}/{collection}");
@@ -267,13 +273,13 @@ struct Operations {
     /// Whether the resource takes strategic merge patches. kubectl chooses its patch by this.
     strategic: bool,
     /// Group and version, as in names of operations: `AppsV1`.
-    place: String,
+    group_version: String,
     /// What the operations are about, likewise: `NamespacedDeploymentStatus`.
     noun: String,
 }
 
 impl Operations {
-    fn new(row: &Resource, strategic: bool, (namespaced, named): (bool, bool), noun: String) -> Self {
+    fn new(resource: &Resource, strategic: bool, (namespaced, named): (bool, bool), noun: String) -> Self {
         let mut parameters = Vec::new();
         for (wanted, name) in [(named, "name"), (namespaced, "namespace")] {
             if wanted {
@@ -285,22 +291,22 @@ impl Operations {
         }
         parameters.push(query("pretty", "string"));
         let item = Map::from_iter([("parameters".to_owned(), Value::Array(parameters))]);
-        Self { item, strategic, place: place(row), noun }
+        Self { item, strategic, group_version: group_version_id(resource), noun }
     }
 
     /// The name of an operation, as kube-apiserver gives it.
-    fn name(&self, method: &str, action: &str) -> String {
-        let (place, noun) = (&self.place, &self.noun);
+    fn operation_id(&self, method: &str, action: &str) -> String {
+        let (group_version, noun) = (&self.group_version, &self.noun);
         let verb = match action {
-            "connect" => return format!("connect{place}{}{noun}", capital(method)),
-            "deletecollection" => return format!("delete{place}Collection{noun}"),
+            "connect" => return format!("connect{group_version}{}{noun}", capitalize(method)),
+            "deletecollection" => return format!("delete{group_version}Collection{noun}"),
             "get" => "read",
             "post" => "create",
             "put" => "replace",
             "watchlist" => "watch",
             other => other,
         };
-        format!("{verb}{place}{noun}")
+        format!("{verb}{group_version}{noun}")
     }
 
     fn add(&mut self, present: bool, method: &str, action: &str, kind: &Value, schema: &str) {
@@ -308,13 +314,13 @@ impl Operations {
             return;
         }
         let media = |schema: Value| json!({ "application/json": { "schema": schema } });
-        let answer = match action {
+        let response = match action {
             "connect" => json!({ "*/*": { "schema": { "type": "string" } } }),
             _ => media(reference(schema)),
         };
         let mut operation = json!({
-            "operationId": self.name(method, action),
-            "responses": { "200": { "description": "OK", "content": answer } },
+            "operationId": self.operation_id(method, action),
+            "responses": { "200": { "description": "OK", "content": response } },
             "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind": kind,
         });
@@ -353,15 +359,18 @@ impl Operations {
 }
 
 /// Group and version of a resource as one word. A name cannot begin with a digit.
-fn place(row: &Resource) -> String {
-    let group =
-        if row.group.is_empty() { "core" } else { row.group.strip_suffix(".k8s.io").unwrap_or(&row.group) };
+fn group_version_id(resource: &Resource) -> String {
+    let group = if resource.group.is_empty() {
+        "core"
+    } else {
+        resource.group.strip_suffix(".k8s.io").unwrap_or(&resource.group)
+    };
     let group = group.strip_prefix(|first: char| first.is_ascii_digit()).unwrap_or(group);
-    let words = group.split(['.', '-']).chain([&*row.version]);
-    words.map(capital).collect()
+    let words = group.split(['.', '-']).chain([&*resource.version]);
+    words.map(capitalize).collect()
 }
 
-fn capital(word: &str) -> String {
+fn capitalize(word: &str) -> String {
     let mut letters = word.chars();
     letters.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(letters).collect()
 }
@@ -399,9 +408,10 @@ mod tests {
     use std::collections::HashSet;
 
     fn apps() -> Value {
-        let rows = coracle_api::resource::builtin();
-        let rows = rows.iter().filter(|r| r.group == "apps" && r.version == "v1").cloned().collect();
-        v3(&Source { rows, custom: HashMap::new() })
+        let resources = coracle_api::resource::builtin();
+        let resources =
+            resources.iter().filter(|r| r.group == "apps" && r.version == "v1").cloned().collect();
+        v3(&Source { resources, custom: HashMap::new() })
     }
 
     #[test]
@@ -477,17 +487,17 @@ mod tests {
 
     #[test]
     fn custom_definitions_keep_their_schema() {
-        let mut row = coracle_api::resource::find("apps", "v1", "deployments").unwrap().clone();
-        row.group = "stable.example.com".into();
-        row.plural = "crontabs".into();
-        row.kind = "CronTab".into();
-        row.list_kind = "CronTabList".into();
-        row.subresources.clear();
+        let mut resource = coracle_api::resource::find("apps", "v1", "deployments").unwrap().clone();
+        resource.group = "stable.example.com".into();
+        resource.plural = "crontabs".into();
+        resource.kind = "CronTab".into();
+        resource.list_kind = "CronTabList".into();
+        resource.subresources.clear();
         let definition = json!({"spec": {"versions": [{"name": "v1", "schema": {"openAPIV3Schema": {
             "type": "object", "properties": {"spec": {"type": "object", "nullable": true}, "pod": {
                 "type": "object", "x-kubernetes-embedded-resource": true}}}}}]}});
         let custom = HashMap::from([("crontabs".to_owned(), definition)]);
-        let source = Source { rows: vec![row], custom };
+        let source = Source { resources: vec![resource], custom };
         let document = v3(&source);
         let schema = &document["components"]["schemas"]["com.example.stable.v1.CronTab"];
         assert_eq!(schema["properties"]["spec"]["type"], "object");

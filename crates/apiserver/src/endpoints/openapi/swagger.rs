@@ -4,49 +4,49 @@
 use serde_json::{Map, Value, json};
 
 /// One path's operations, with the parameters that they share.
-pub(super) fn item(item: &Value) -> Value {
-    let mut written = Map::new();
+pub(super) fn path_item(item: &Value) -> Value {
+    let mut converted = Map::new();
     for (name, value) in item.as_object().into_iter().flatten() {
         let value = if name == "parameters" { Value::Array(parameters(value)) } else { operation(value) };
-        written.insert(name.clone(), value);
+        converted.insert(name.clone(), value);
     }
-    Value::Object(written)
+    Value::Object(converted)
 }
 
 fn operation(operation: &Value) -> Value {
-    let mut written = Map::new();
-    let mut asked = parameters(&operation["parameters"]);
+    let mut converted = Map::new();
+    let mut params = parameters(&operation["parameters"]);
     if let Some(body) = operation.get("requestBody") {
         let (types, schema) = content(body);
-        written.insert("consumes".to_owned(), types);
-        asked.push(json!({ "name": "body", "in": "body", "required": body["required"], "schema": schema }));
+        converted.insert("consumes".to_owned(), types);
+        params.push(json!({ "name": "body", "in": "body", "required": body["required"], "schema": schema }));
     }
-    written.insert("parameters".to_owned(), asked.into());
+    converted.insert("parameters".to_owned(), params.into());
     let mut responses = Map::new();
     for (code, response) in operation["responses"].as_object().into_iter().flatten() {
         let (types, schema) = content(response);
-        written.insert("produces".to_owned(), types);
+        converted.insert("produces".to_owned(), types);
         responses.insert(code.clone(), json!({ "description": response["description"], "schema": schema }));
     }
-    written.insert("responses".to_owned(), responses.into());
+    converted.insert("responses".to_owned(), responses.into());
     for (name, value) in operation.as_object().into_iter().flatten() {
         if name == "operationId" || name.starts_with("x-") {
-            written.insert(name.clone(), value.clone());
+            converted.insert(name.clone(), value.clone());
         }
     }
-    Value::Object(written)
+    Value::Object(converted)
 }
 
 fn parameters(parameters: &Value) -> Vec<Value> {
     let parameters = parameters.as_array().into_iter().flatten();
     let flat = parameters.map(|parameter| {
-        let mut written = parameter["schema"].clone();
+        let mut converted = parameter["schema"].clone();
         for name in ["name", "in", "required"] {
             if let Some(value) = parameter.get(name) {
-                written[name] = value.clone();
+                converted[name] = value.clone();
             }
         }
-        written
+        converted
     });
     flat.collect()
 }
@@ -60,7 +60,7 @@ fn content(body: &Value) -> (Value, Value) {
 }
 
 /// Whether a schema allows members that it does not name.
-pub(super) fn is_open(schema: &Value) -> bool {
+pub(super) fn preserves_unknown_fields(schema: &Value) -> bool {
     schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true))
 }
 
@@ -71,7 +71,7 @@ fn is_nullable(schema: &Value) -> bool {
 /// Leaves out what a custom resource's schema says beyond Swagger 2.0, as kube-apiserver does. Where any member or null
 /// is right, the value has no type and no members: clients that check objects by this document would refuse them.
 pub(super) fn strip_unsupported(schema: &mut Value) {
-    let (is_nullable, is_open) = (is_nullable(schema), is_open(schema));
+    let (is_nullable, is_open) = (is_nullable(schema), preserves_unknown_fields(schema));
     let Value::Object(keywords) = schema else { return };
     for unknown in ["allOf", "anyOf", "oneOf", "not", "nullable"] {
         keywords.remove(unknown);
@@ -87,7 +87,7 @@ pub(super) fn strip_unsupported(schema: &mut Value) {
     {
         keywords.remove("type");
     }
-    require_no_nulls(keywords);
+    make_nullable_optional(keywords);
     for keyword in ["items", "additionalProperties"] {
         keywords.get_mut(keyword).into_iter().for_each(strip_unsupported);
     }
@@ -97,7 +97,7 @@ pub(super) fn strip_unsupported(schema: &mut Value) {
 }
 
 /// Requires no members that may be null: for those clients they would be missing.
-fn require_no_nulls(keywords: &mut Map<String, Value>) {
+fn make_nullable_optional(keywords: &mut Map<String, Value>) {
     let Some(Value::Array(mut required)) = keywords.remove("required") else { return };
     let is_nullable = |schema: Option<&Value>| schema.is_some_and(is_nullable);
     let properties = keywords.get("properties");

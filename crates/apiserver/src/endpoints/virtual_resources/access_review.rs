@@ -11,13 +11,13 @@ use coracle_plan::rbac::{Attributes, Target};
 use serde_json::{Map, Value, json};
 
 use super::AUTHORIZATION;
-use crate::authorization::{Authorizer, Selection};
+use crate::authorization::{Authorizer, RawSelectors};
 
 /// The caller asks about itself.
 ///
 /// # Errors
 /// 422 unless exactly one kind of attributes is given, and for selectors that make no sense.
-pub(super) fn of_self(authorizer: &Authorizer, user: &UserInfo, review: Value) -> Result<Value, Status> {
+pub(super) fn review_self(authorizer: &Authorizer, user: &UserInfo, review: Value) -> Result<Value, Status> {
     let mut errors = spec_errors(&review);
     errors.extend(selector_errors(&review));
     check(errors, &review, None)?;
@@ -28,7 +28,7 @@ pub(super) fn of_self(authorizer: &Authorizer, user: &UserInfo, review: Value) -
 ///
 /// # Errors
 /// 422 without user and groups, and as [`of_self`].
-pub(super) fn of_subject(authorizer: &Authorizer, review: Value) -> Result<Value, Status> {
+pub(super) fn review_subject(authorizer: &Authorizer, review: Value) -> Result<Value, Status> {
     let mut errors = spec_errors(&review);
     errors.extend(subject_error(&review));
     errors.extend(selector_errors(&review));
@@ -41,7 +41,7 @@ pub(super) fn of_subject(authorizer: &Authorizer, review: Value) -> Result<Value
 ///
 /// # Errors
 /// 422 as [`of_subject`], and when the question is about another namespace.
-pub(super) fn of_local(authorizer: &Authorizer, namespace: &str, review: Value) -> Result<Value, Status> {
+pub(super) fn review_local(authorizer: &Authorizer, namespace: &str, review: Value) -> Result<Value, Status> {
     let mut errors = spec_errors(&review);
     errors.extend(subject_error(&review));
     errors.extend(selector_errors(&review));
@@ -67,12 +67,12 @@ fn spec_errors(review: &Value) -> FieldErrors {
     let resource = review.pointer("/spec/resourceAttributes");
     match (resource, review.pointer("/spec/nonResourceAttributes")) {
         (Some(_), Some(path)) => {
-            let why = "cannot be specified in combination with resourceAttributes";
-            vec![FieldError::invalid("spec.nonResourceAttributes", go_path_attributes(path), why)]
+            let detail = "cannot be specified in combination with resourceAttributes";
+            vec![FieldError::invalid("spec.nonResourceAttributes", go_path_attributes(path), detail)]
         }
         (None, None) => {
-            let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            vec![FieldError::invalid("spec.resourceAttributes", Value::Null, why)]
+            let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+            vec![FieldError::invalid("spec.resourceAttributes", Value::Null, detail)]
         }
         _ => FieldErrors::new(),
     }
@@ -89,15 +89,15 @@ fn selector_errors(review: &Value) -> FieldErrors {
         let requirements = selector.get("requirements").and_then(Value::as_array);
         let requirements = requirements.map(Vec::as_slice).unwrap_or_default();
         if !raw.is_empty() && !requirements.is_empty() {
-            let why = "may not specified at the same time as requirements";
-            errors.push(FieldError::invalid(format!("{path}.rawSelector"), raw, why));
+            let detail = "may not specified at the same time as requirements";
+            errors.push(FieldError::invalid(format!("{path}.rawSelector"), raw, detail));
         }
         if raw.is_empty() && requirements.is_empty() {
-            let why = format!("when {path} is specified, requirements or rawSelector is required");
-            errors.push(FieldError::required(format!("{path}.requirements"), why));
+            let detail = format!("when {path} is specified, requirements or rawSelector is required");
+            errors.push(FieldError::required(format!("{path}.requirements"), detail));
         }
-        for (at, requirement) in requirements.iter().enumerate() {
-            let path = format!("{path}.requirements[{at}]");
+        for (index, requirement) in requirements.iter().enumerate() {
+            let path = format!("{path}.requirements[{index}]");
             requirement_errors(requirement, kind == "labelSelector", &path, &mut errors);
         }
     }
@@ -105,31 +105,33 @@ fn selector_errors(review: &Value) -> FieldErrors {
 }
 
 /// Operators that are not known here pass: a newer client may know them.
-fn requirement_errors(requirement: &Value, of_labels: bool, path: &str, errors: &mut FieldErrors) {
+fn requirement_errors(requirement: &Value, is_label: bool, path: &str, errors: &mut FieldErrors) {
     let text = |name: &str| requirement.get(name).and_then(Value::as_str).unwrap_or_default();
     let values = requirement.get("values").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let key = text("key");
-    if !of_labels && key.is_empty() {
+    if !is_label && key.is_empty() {
         errors.push(FieldError::required(format!("{path}.key"), "must be specified"));
     }
     match text("operator") {
         "In" | "NotIn" if values.is_empty() => {
-            let why = "must be specified when `operator` is 'In' or 'NotIn'";
-            errors.push(FieldError::required(format!("{path}.values"), why));
+            let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+            errors.push(FieldError::required(format!("{path}.values"), detail));
         }
         "Exists" | "DoesNotExist" if !values.is_empty() => {
-            let why = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
-            errors.push(FieldError::forbidden(format!("{path}.values"), why));
+            let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+            errors.push(FieldError::forbidden(format!("{path}.values"), detail));
         }
         _ => {}
     }
-    if of_labels {
-        let wrong = names::qualified_name(key).into_iter();
-        errors.extend(wrong.map(|why| FieldError::invalid(format!("{path}.key"), key, why)));
-        for (at, value) in values.iter().enumerate() {
+    if is_label {
+        let details = names::qualified_name(key).into_iter();
+        errors.extend(details.map(|detail| FieldError::invalid(format!("{path}.key"), key, detail)));
+        for (index, value) in values.iter().enumerate() {
             let value = value.as_str().unwrap_or_default();
-            let wrong = names::label_value(value).into_iter();
-            errors.extend(wrong.map(|why| FieldError::invalid(format!("{path}.values[{at}]"), value, why)));
+            let details = names::label_value(value).into_iter();
+            errors.extend(
+                details.map(|detail| FieldError::invalid(format!("{path}.values[{index}]"), value, detail)),
+            );
         }
     }
 }
@@ -151,18 +153,19 @@ fn check(mut errors: FieldErrors, review: &Value, namespace: Option<&str>) -> Re
         _ => false,
     };
     if metadata.iter().any(|(key, value)| !allowed(key, value)) {
-        let why = if namespace.is_some() { "must be empty except for namespace" } else { "must be empty" };
-        errors.push(FieldError::invalid("metadata", Value::Object(metadata.clone()), why));
+        let detail = if namespace.is_some() { "must be empty except for namespace" } else { "must be empty" };
+        errors.push(FieldError::invalid("metadata", Value::Object(metadata.clone()), detail));
     }
     if let Some(namespace) = namespace {
-        let asked = review.pointer("/spec/resourceAttributes").map(|asked| text(asked, "namespace"));
-        if let Some(asked) = asked.filter(|asked| *asked != namespace) {
+        let requested =
+            review.pointer("/spec/resourceAttributes").map(|requested| text(requested, "namespace"));
+        if let Some(requested) = requested.filter(|requested| *requested != namespace) {
             let path = "spec.resourceAttributes.namespace";
-            errors.push(FieldError::invalid(path, asked, "must match metadata.namespace"));
+            errors.push(FieldError::invalid(path, requested, "must match metadata.namespace"));
         }
         if let Some(attributes) = review.pointer("/spec/nonResourceAttributes") {
-            let (path, why) = ("spec.nonResourceAttributes", "disallowed on this kind of request");
-            errors.push(FieldError::invalid(path, go_path_attributes(attributes), why));
+            let (path, detail) = ("spec.nonResourceAttributes", "disallowed on this kind of request");
+            errors.push(FieldError::invalid(path, go_path_attributes(attributes), detail));
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid(AUTHORIZATION, "", "", errors)) }
@@ -170,11 +173,11 @@ fn check(mut errors: FieldErrors, review: &Value, namespace: Option<&str>) -> Re
 
 fn decide(authorizer: &Authorizer, user: &str, groups: &[String], mut review: Value, kind: &str) -> Value {
     let [fields, labels] = selectors(&review);
-    let selection = Selection { fields: &fields, labels: &labels };
-    let opinion = authorizer.explain(&Attributes { user, groups, ..question(&review) }, selection);
-    review["status"] = json!({ "allowed": opinion.is_allowed });
-    if !opinion.reason.is_empty() {
-        review["status"]["reason"] = opinion.reason.into();
+    let selection = RawSelectors { fields: &fields, labels: &labels };
+    let decision = authorizer.explain(&Attributes { user, groups, ..review_attributes(&review) }, selection);
+    review["status"] = json!({ "allowed": decision.is_allowed });
+    if !decision.reason.is_empty() {
+        review["status"]["reason"] = decision.reason.into();
     }
     review["kind"] = kind.into();
     review["apiVersion"] = "authorization.k8s.io/v1".into();
@@ -185,9 +188,9 @@ fn decide(authorizer: &Authorizer, user: &str, groups: &[String], mut review: Va
 }
 
 /// Asks the webhook, if there is one, about a review that the roles answer with no.
-pub(super) async fn second_opinion(authorizer: &Authorizer, caller: &UserInfo, review: &mut Value) {
+pub(super) async fn consult_webhook(authorizer: &Authorizer, caller: &UserInfo, review: &mut Value) {
     let (name, groups) = subject(review);
-    let who = if name.is_empty() && groups.is_empty() {
+    let user = if name.is_empty() && groups.is_empty() {
         caller.clone()
     } else {
         let uid = review.pointer("/spec/uid").and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -197,14 +200,14 @@ pub(super) async fn second_opinion(authorizer: &Authorizer, caller: &UserInfo, r
     let version = review.pointer("/spec/resourceAttributes/version").and_then(Value::as_str);
     let version = version.unwrap_or_default();
     let [fields, labels] = selectors(review);
-    let selection = Selection { fields: &fields, labels: &labels };
-    if authorizer.is_granted_elsewhere(&who, &question(review), selection, version).await {
+    let selection = RawSelectors { fields: &fields, labels: &labels };
+    if authorizer.is_allowed_by_webhook(&user, &review_attributes(review), selection, version).await {
         review["status"] = json!({ "allowed": true });
     }
 }
 
 /// Verb and target of a checked review; the user is filled in by the caller.
-fn question(review: &Value) -> Attributes<'_> {
+fn review_attributes(review: &Value) -> Attributes<'_> {
     let (user, groups): (&str, &[String]) = ("", &[]);
     if let Some(attributes) = review.pointer("/spec/nonResourceAttributes") {
         let text = |key: &str| attributes.get(key).and_then(Value::as_str).unwrap_or_default();
@@ -230,7 +233,7 @@ fn question(review: &Value) -> Attributes<'_> {
 /// The selectors of fields and of labels in a checked review, as requests state them.
 fn selectors(review: &Value) -> [String; 2] {
     let stated = |kind: &str, state: fn(&Value) -> Option<String>| {
-        let selector = review.pointer("/spec/resourceAttributes").and_then(|asked| asked.get(kind));
+        let selector = review.pointer("/spec/resourceAttributes").and_then(|requested| requested.get(kind));
         let Some(selector) = selector else { return String::new() };
         let raw = text(selector, "rawSelector");
         if !raw.is_empty() {
@@ -305,8 +308,8 @@ mod tests {
     #[test]
     fn selectors_are_told_as_requests_state_them() {
         let told = |fields: Value, labels: Value| {
-            let asked = json!({ "fieldSelector": fields, "labelSelector": labels });
-            selectors(&json!({ "spec": { "resourceAttributes": asked } }))
+            let requested = json!({ "fieldSelector": fields, "labelSelector": labels });
+            selectors(&json!({ "spec": { "resourceAttributes": requested } }))
         };
         let fields = json!({ "requirements": [
             { "key": "spec.nodeName", "operator": "In", "values": ["a,b"] },
@@ -325,19 +328,19 @@ mod tests {
     fn decisions_are_those_of_the_roles() {
         let ask = |namespace: &str| {
             let review = json!({"spec": {"user": "ann", "resourceAttributes": pods(namespace)}});
-            of_subject(&authorizer(), review).unwrap()["status"]["allowed"].clone()
+            review_subject(&authorizer(), review).unwrap()["status"]["allowed"].clone()
         };
         assert_eq!((ask("a"), ask("b")), (json!(true), json!(false)));
         let own = json!({"spec": {"resourceAttributes": pods("a")}});
-        let answer = of_self(&authorizer(), &UserInfo::new("eve", ["x"]), own).unwrap();
+        let answer = review_self(&authorizer(), &UserInfo::new("eve", ["x"]), own).unwrap();
         assert_eq!(answer["status"], json!({"allowed": false}));
         let masters = UserInfo::new("root", [UserInfo::MASTERS]);
         let path = json!({"spec": {"nonResourceAttributes": {"path": "/metrics", "verb": "get"}}});
-        assert_eq!(of_self(&authorizer(), &masters, path).unwrap()["status"], json!({"allowed": true}));
+        assert_eq!(review_self(&authorizer(), &masters, path).unwrap()["status"], json!({"allowed": true}));
         let other = json!({"verb": "get", "resource": "nodes", "name": "b"});
         let node = json!({"spec": {"user": "system:node:a", "groups": ["system:nodes"], "resourceAttributes": other}});
         let reason = "node 'a' cannot read 'b', only its own Node object";
-        let answer = of_subject(&authorizer(), node).unwrap();
+        let answer = review_subject(&authorizer(), node).unwrap();
         assert_eq!(answer["status"], json!({"allowed": false, "reason": reason}));
     }
 
@@ -368,7 +371,7 @@ mod tests {
     #[test]
     fn malformed_reviews_are_refused_as_by_the_real_server() {
         let user = UserInfo::new("u", ["g"]);
-        let own = |spec: Value| of_self(&authorizer(), &user, json!({ "spec": spec })).unwrap_err();
+        let own = |spec: Value| review_self(&authorizer(), &user, json!({ "spec": spec })).unwrap_err();
         assert_eq!(
             own(json!({})).message,
             ".authorization.k8s.io \"\" is invalid: spec.resourceAttributes: Invalid value: null: \
@@ -381,13 +384,15 @@ mod tests {
              {\"Path\":\"\",\"Verb\":\"get\"}: cannot be specified in combination with resourceAttributes"
         );
         let nobody = json!({"spec": {"resourceAttributes": pods("a")}});
-        assert!(of_subject(&authorizer(), nobody).unwrap_err().message.contains("spec.user"));
+        assert!(review_subject(&authorizer(), nobody).unwrap_err().message.contains("spec.user"));
         let named =
             json!({"metadata": {"name": "x"}, "spec": {"user": "u", "resourceAttributes": pods("a")}});
-        assert!(of_subject(&authorizer(), named).unwrap_err().message.contains("metadata: Invalid value"));
+        assert!(
+            review_subject(&authorizer(), named).unwrap_err().message.contains("metadata: Invalid value")
+        );
         let local =
             json!({"metadata": {"namespace": "a"}, "spec": {"user": "u", "resourceAttributes": pods("b")}});
-        let refused = of_local(&authorizer(), "a", local).unwrap_err();
+        let refused = review_local(&authorizer(), "a", local).unwrap_err();
         assert!(refused.message.ends_with("must match metadata.namespace"), "{}", refused.message);
     }
 }

@@ -14,7 +14,7 @@ use crate::registry::Registry;
 use crate::request::{Query, RequestInfo};
 
 /// Parameters that are the kubelet's to understand.
-const PASSED_ON: [&str; 7] =
+const FORWARDED_PARAMS: [&str; 7] =
     ["follow", "previous", "timestamps", "sinceSeconds", "sinceTime", "tailLines", "limitBytes"];
 
 /// The log as a stream of text.
@@ -24,7 +24,7 @@ const PASSED_ON: [&str; 7] =
 pub(super) async fn stream(registry: &Registry, info: &RequestInfo) -> Result<Response<Body>, Status> {
     let namespace = info.namespace.as_deref().unwrap_or_default();
     let name = info.name.as_deref().unwrap_or_default();
-    check(&info.query, name)?;
+    validate_options(&info.query, name)?;
     let pod = loopback::get(registry, ResourcePath::core("pods").within(namespace).named(name)).await?;
     let container = container(&pod, info.query.non_empty("container"))?;
     let node = pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
@@ -32,24 +32,25 @@ pub(super) async fn stream(registry: &Registry, info: &RequestInfo) -> Result<Re
         // Not scheduled yet: there is no log, and no error either.
         return Ok(respond::text(StatusCode::OK, ""));
     }
-    let endpoint =
-        kubelet::Endpoint::of(&loopback::get(registry, ResourcePath::core("nodes").named(node)).await?)?;
-    let path = format!("/containerLogs/{namespace}/{name}/{container}{}", passed_on(&info.query));
+    let endpoint = kubelet::Endpoint::from_node(
+        &loopback::get(registry, ResourcePath::core("nodes").named(node)).await?,
+    )?;
+    let path = format!("/containerLogs/{namespace}/{name}/{container}{}", kubelet_query(&info.query));
     let kubelets = registry.outbound().kubelets().map_err(Status::internal)?;
-    let answer = kubelet::get(kubelets, &endpoint, &path).await?;
-    if answer.status() != StatusCode::OK {
-        return Err(kubelet::failure(answer, "pods", name).await);
+    let upstream = kubelet::get(kubelets, &endpoint, &path).await?;
+    if upstream.status() != StatusCode::OK {
+        return Err(kubelet::error_status(upstream, "pods", name).await);
     }
-    let mut response = Response::new(Body::new(answer.into_body()));
+    let mut response = Response::new(Body::new(upstream.into_body()));
     let text = http::HeaderValue::from_static("text/plain");
     response.headers_mut().insert(http::header::CONTENT_TYPE, text);
     Ok(response)
 }
 
 /// The query for the kubelet, with its question mark, or nothing.
-fn passed_on(query: &Query) -> String {
+fn kubelet_query(query: &Query) -> String {
     let mut out = form_urlencoded::Serializer::new(String::new());
-    for key in PASSED_ON {
+    for key in FORWARDED_PARAMS {
         if let Some(value) = query.get(key) {
             out.append_pair(key, value);
         }
@@ -59,7 +60,7 @@ fn passed_on(query: &Query) -> String {
 }
 
 /// Checks `PodLogOptions`.
-fn check(query: &Query, pod: &str) -> Result<(), Status> {
+fn validate_options(query: &Query, pod: &str) -> Result<(), Status> {
     let mut errors = FieldErrors::new();
     let (since_s, tail, limit) =
         (query.integer("sinceSeconds")?, query.integer("tailLines")?, query.integer("limitBytes")?);
@@ -91,28 +92,28 @@ fn check(query: &Query, pod: &str) -> Result<(), Status> {
 ///
 /// # Errors
 /// 400 when that is none.
-pub(crate) fn container(pod: &Value, wanted: Option<&str>) -> Result<String, Status> {
+pub(crate) fn container(pod: &Value, requested: Option<&str>) -> Result<String, Status> {
     let (containers, init) = (names(pod, "containers"), names(pod, "initContainers"));
     let pod_name = meta::name(pod);
-    if let Some(wanted) = wanted {
+    if let Some(requested) = requested {
         let known = [&containers[..], &init[..], &names(pod, "ephemeralContainers")[..]].concat();
-        return if known.contains(&wanted) {
-            Ok(wanted.to_owned())
+        return if known.contains(&requested) {
+            Ok(requested.to_owned())
         } else {
-            Err(Status::bad_request(format!("container {wanted} is not valid for pod {pod_name}")))
+            Err(Status::bad_request(format!("container {requested} is not valid for pod {pod_name}")))
         };
     }
     match containers[..] {
         [only] => Ok(only.to_owned()),
         _ => {
-            let mut why = format!(
+            let mut message = format!(
                 "a container name must be specified for pod {pod_name}, choose one of: [{}]",
                 containers.join(" ")
             );
             if !init.is_empty() {
-                why.push_str(&format!(" or one of the init containers: [{}]", init.join(" ")));
+                message.push_str(&format!(" or one of the init containers: [{}]", init.join(" ")));
             }
-            Err(Status::bad_request(why))
+            Err(Status::bad_request(message))
         }
     }
 }
@@ -131,8 +132,8 @@ mod tests {
     #[test]
     fn only_what_the_kubelet_understands_is_passed_on() {
         let query = Query::parse("follow=true&container=c&sinceTime=2024-01-01T00:00:00%2B01:00");
-        assert_eq!(passed_on(&query), "?follow=true&sinceTime=2024-01-01T00%3A00%3A00%2B01%3A00");
-        assert_eq!(passed_on(&Query::default()), "");
+        assert_eq!(kubelet_query(&query), "?follow=true&sinceTime=2024-01-01T00%3A00%3A00%2B01%3A00");
+        assert_eq!(kubelet_query(&Query::default()), "");
     }
 
     fn pod(containers: &[&str], init: &[&str]) -> Value {
@@ -147,7 +148,7 @@ mod tests {
         assert_eq!(container(&pod(&["a", "b"], &[]), Some("b")).unwrap(), "b");
         assert_eq!(container(&pod(&["a"], &["i"]), Some("i")).unwrap(), "i");
         assert_eq!(container(&pod(&["a"], &["i"]), None).unwrap(), "a");
-        let message = |pod: &Value, wanted| container(pod, wanted).unwrap_err().message;
+        let message = |pod: &Value, requested| container(pod, requested).unwrap_err().message;
         assert_eq!(message(&pod(&["a"], &[]), Some("x")), "container x is not valid for pod p");
         assert_eq!(
             message(&pod(&["a", "b"], &["i"]), None),
@@ -157,7 +158,9 @@ mod tests {
 
     #[test]
     fn options_are_checked() {
-        let code = |query: &str| check(&Query::parse(query), "p").map_or_else(|status| status.code, |()| 200);
+        let code = |query: &str| {
+            validate_options(&Query::parse(query), "p").map_or_else(|status| status.code, |()| 200)
+        };
         assert_eq!(code("tailLines=0&follow=true&limitBytes=1&sinceSeconds=1"), 200);
         assert_eq!(code("tailLines=-1"), 422);
         assert_eq!(code("stream=All"), 422);

@@ -10,7 +10,7 @@ use crate::authorization::Authorizer;
 ///
 /// # Errors
 /// 400 without a namespace.
-pub(super) fn answer(authorizer: &Authorizer, user: &UserInfo, review: &Value) -> Result<Value, Status> {
+pub(super) fn create(authorizer: &Authorizer, user: &UserInfo, review: &Value) -> Result<Value, Status> {
     let namespace = review.pointer("/spec/namespace").and_then(Value::as_str).unwrap_or_default();
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 /// The review of the caller.
-pub(super) fn answer(user: &UserInfo) -> Value {
+pub(super) fn create(user: &UserInfo) -> Value {
     json!({
         "kind": "SelfSubjectReview",
         "apiVersion": "authentication.k8s.io/v1",

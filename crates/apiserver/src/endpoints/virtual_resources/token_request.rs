@@ -26,7 +26,7 @@ const TTL_S_MAX: i64 = 1 << 32;
 /// # Errors
 /// 404 when the ServiceAccount or the bound object is not there, 409 when its uid is
 /// another, 400 or 422 when the request cannot be granted as it is.
-pub(super) async fn answer(
+pub(super) async fn create(
     signer: &Signer,
     registry: &Registry,
     call: &Call,
@@ -34,7 +34,7 @@ pub(super) async fn answer(
 ) -> Result<Value, Status> {
     let namespace = call.info.namespace.as_deref().unwrap_or_default();
     let name = call.info.name.as_deref().unwrap_or_default();
-    let account = registry.lister().lookup_newest("", "serviceaccounts", namespace, name).await?;
+    let account = registry.lister().get_latest("", "serviceaccounts", namespace, name).await?;
     check_identity(request, namespace, name)?;
     let spec = request.get("spec").unwrap_or(&Value::Null);
     let ttl_s = ttl(spec)?;
@@ -79,29 +79,30 @@ pub(super) async fn answer(
 }
 
 fn check_identity(request: &Value, namespace: &str, name: &str) -> Result<(), Status> {
-    let told = meta::name(request);
-    if !told.is_empty() && told != name {
-        let why = format!("the name of the object ({told}) does not match the name on the URL ({name})");
-        return Err(Status::bad_request(why));
+    let requested = meta::name(request);
+    if !requested.is_empty() && requested != name {
+        let message =
+            format!("the name of the object ({requested}) does not match the name on the URL ({name})");
+        return Err(Status::bad_request(message));
     }
-    let told = meta::namespace(request);
-    if !told.is_empty() && told != namespace {
-        let why = "the namespace of the provided object does not match the namespace sent on the request";
-        return Err(Status::bad_request(why));
+    let requested = meta::namespace(request);
+    if !requested.is_empty() && requested != namespace {
+        let message = "the namespace of the provided object does not match the namespace sent on the request";
+        return Err(Status::bad_request(message));
     }
     Ok(())
 }
 
 fn ttl(spec: &Value) -> Result<i64, Status> {
     let ttl_s = spec.get("expirationSeconds").and_then(Value::as_i64).unwrap_or(TOKEN_TTL_S);
-    let why = if ttl_s < TTL_S_MIN {
+    let message = if ttl_s < TTL_S_MIN {
         "may not specify a duration less than 10 minutes"
     } else if ttl_s > TTL_S_MAX {
         "may not specify a duration larger than 2^32 seconds"
     } else {
         return Ok(ttl_s);
     };
-    let error = FieldError::invalid("spec.expirationSeconds", ttl_s, why);
+    let error = FieldError::invalid("spec.expirationSeconds", ttl_s, message);
     Err(Status::invalid(AUTHENTICATION, "TokenRequest", "", vec![error]))
 }
 
@@ -115,29 +116,29 @@ async fn bind(claims: &mut KubernetesClaims, registry: &Registry, reference: &Va
         ("v1", "Secret") => ("secrets", &*namespace),
         ("v1", "Node") => ("nodes", ""),
         _ => {
-            let why = format!("cannot bind token to object of type {api_version}, Kind={kind}");
-            return Err(Status::bad_request(why));
+            let message = format!("cannot bind token to object of type {api_version}, Kind={kind}");
+            return Err(Status::bad_request(message));
         }
     };
-    let object = registry.lister().lookup_newest("", plural, namespace, name).await?;
-    let (uid, told) = (object.uid(), meta::text(reference, "uid"));
-    if !told.is_empty() && told != uid {
-        let why = format!(
-            "the UID in the bound object reference ({told}) does not match the UID in record. \
+    let object = registry.lister().get_latest("", plural, namespace, name).await?;
+    let (uid, requested) = (object.uid(), meta::text(reference, "uid"));
+    if !requested.is_empty() && requested != uid {
+        let message = format!(
+            "the UID in the bound object reference ({requested}) does not match the UID in record. \
              The object might have been deleted and then recreated"
         );
-        return Err(Status::conflict("", plural, name, why));
+        return Err(Status::conflict("", plural, name, message));
     }
     let bound = Some(BoundObject { name: name.to_owned(), uid });
     match kind {
         "Pod" => {
             let account = object.attributes.field("spec.serviceAccountName").unwrap_or_default();
             if account != claims.serviceaccount.name {
-                let why = format!(
+                let message = format!(
                     "cannot bind token for serviceaccount {:?} to pod running with different serviceaccount name.",
                     claims.serviceaccount.name
                 );
-                return Err(Status::bad_request(why));
+                return Err(Status::bad_request(message));
             }
             claims.pod = bound;
             claims.node = node_of(registry, &object).await;
@@ -151,7 +152,7 @@ async fn bind(claims: &mut KubernetesClaims, registry: &Registry, reference: &Va
 /// The node that a pod is on, told in the token for the benefit of its readers.
 async fn node_of(registry: &Registry, pod: &Object) -> Option<BoundObject> {
     let name = pod.attributes.field("spec.nodeName").filter(|name| !name.is_empty())?;
-    let node = registry.lister().lookup_newest("", "nodes", "", name).await.ok();
+    let node = registry.lister().get_latest("", "nodes", "", name).await.ok();
     let uid = node.map(|node| node.uid()).unwrap_or_default();
     Some(BoundObject { name: name.to_owned(), uid })
 }

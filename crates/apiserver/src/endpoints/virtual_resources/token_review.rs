@@ -9,14 +9,14 @@ use crate::authentication::{Authenticator, user_of};
 ///
 /// # Errors
 /// 400 without a token.
-pub(super) async fn answer(authenticator: &Authenticator, mut review: Value) -> Result<Value, Status> {
+pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> Result<Value, Status> {
     let issuer = authenticator.tokens().signer().issuer();
     let token = review.pointer("/spec/token").and_then(Value::as_str).unwrap_or_default();
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
-    let wanted = review.pointer("/spec/audiences").and_then(Value::as_array);
-    let mut audiences: Vec<&str> = wanted.into_iter().flatten().filter_map(Value::as_str).collect();
+    let requested = review.pointer("/spec/audiences").and_then(Value::as_array);
+    let mut audiences: Vec<&str> = requested.into_iter().flatten().filter_map(Value::as_str).collect();
     if audiences.is_empty() {
         audiences.push(issuer);
     }
@@ -28,11 +28,11 @@ pub(super) async fn answer(authenticator: &Authenticator, mut review: Value) -> 
             json!({ "authenticated": true, "user": user_of(&claims), "audiences": common })
         }
         // Those of other sorts are meant for this server.
-        Err(why) => match authenticator.user_of(token).await {
+        Err(error) => match authenticator.authenticate_token(token).await {
             Ok(user) if is_for_us => {
                 json!({ "authenticated": true, "user": user, "audiences": [issuer] })
             }
-            _ => json!({ "user": {}, "error": why.to_string() }),
+            _ => json!({ "user": {}, "error": error.to_string() }),
         },
     };
     review["status"] = status;

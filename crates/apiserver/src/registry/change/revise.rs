@@ -8,30 +8,30 @@ use serde_json::Value;
 
 use super::{ExistingObject, ObjectPart, ObjectUpdate, UpdateAction, UpdateTarget};
 use crate::admission::{AdmissionOutput, Attributes, Operation};
-use crate::registry::fields::{self, Managers};
-use crate::registry::rights::Write;
+use crate::registry::fields::{self, FieldTracking};
+use crate::registry::rights::WriteRequest;
 use crate::registry::scale::{scale_of, set_scale};
 use crate::registry::services::Reservation;
 use crate::registry::{Registry, create, custom, metadata, strategy};
-use crate::resources::{InternalObject, Row, failure};
+use crate::resources::{InternalObject, ResourceRow, failure};
 
 impl Registry {
     /// The new object, admitted and validated.
-    pub(super) async fn revise(
+    pub(super) async fn plan_update(
         &self,
         target: &UpdateTarget<'_>,
-        change: &dyn ObjectUpdate,
+        update: &dyn ObjectUpdate,
         current: &ExistingObject,
     ) -> Result<(UpdateAction, Vec<String>), Status> {
         let (row, old) = (target.row, &current.value);
-        let wanted = change.apply(&*row.served_view(old)?)?;
-        let (mut new, mut warnings) = (row.to_internal(wanted.object)?, wanted.warnings);
-        check_conditions(target, &new, old)?;
+        let requested = update.apply(&*row.served_view(old)?)?;
+        let (mut new, mut warnings) = (row.to_internal(requested.object)?, requested.warnings);
+        check_preconditions(target, &new, old)?;
         if target.part == ObjectPart::Server {
-            metadata::keep(&mut new, old);
-            return Ok((outcome(new, current, row, None), warnings));
+            metadata::preserve_system_fields(&mut new, old);
+            return Ok((update_action(new, current, row, None), warnings));
         }
-        let managers = settle(target, &mut new, old)?;
+        let managed_fields = default_and_track(target, &mut new, old)?;
         let namespace = meta::namespace(old);
         let old_scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, old));
         let attributes = Attributes {
@@ -40,14 +40,14 @@ impl Registry {
             subresource: target.part.as_str(),
             namespace,
             name: target.key.name(),
-            prefix: "",
+            generate_name: "",
             user: target.user,
             dry_run: target.dry_run,
             options: target.options,
             // A Scale has none.
-            managers: if old_scale.is_some() { &Value::Null } else { &managers },
+            managed_fields: if old_scale.is_some() { &Value::Null } else { &managed_fields },
             old: Some(old_scale.as_ref().unwrap_or(&old.0)),
-            notes: AdmissionOutput::default(),
+            output: AdmissionOutput::default(),
         };
         // Policies and webhooks see and change a Scale as one.
         let mut scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, &new));
@@ -56,10 +56,10 @@ impl Registry {
             set_scale(row, &mut new, scale);
         }
         // Not before: who may change the object sees it as it was sent, and has no more say in it.
-        metadata::keep(&mut new, old);
+        metadata::preserve_system_fields(&mut new, old);
         prepare(target, &mut new, old)?;
         let scale = scale.map(|_| scale_of(row, &new));
-        warnings.extend(create::repeated_owners(&mut new));
+        warnings.extend(create::dedup_owner_references(&mut new));
         let strategy = strategy::of(&row.stored).strategy;
         let reservation = if target.part == ObjectPart::Object {
             strategy.reserve(self, Some(&old.0), Some(&mut new.0), target.dry_run).await?
@@ -67,16 +67,16 @@ impl Registry {
             None
         };
         let mut errors = validate(target, &new, old);
-        errors.extend(fields::validate(&managers));
-        errors.extend(row.value_errors(&new, Some(&old.0), &mut warnings)?);
+        errors.extend(fields::validate(&managed_fields));
+        errors.extend(row.validate_custom(&new, Some(&old.0), &mut warnings)?);
         let (part, verb, user) = (target.part, target.verb, target.user);
-        let write = Write { row, part, verb, user, namespace, new: &new, old: Some(&old.0) };
-        errors = self.with_rights(&write, errors).await?;
+        let write = WriteRequest { row, part, verb, user, namespace, new: &new, old: Some(&old.0) };
+        errors = self.authorize_fields(&write, errors).await?;
         if !errors.is_empty() {
             return Err(Status::invalid(&row.stored.group, &row.stored.kind, target.key.name(), errors));
         }
         self.0.admission.validate(&attributes, scale.as_ref().unwrap_or(&new.0)).await?;
-        warnings.extend(attributes.notes.into_warnings());
+        warnings.extend(attributes.output.into_warnings());
         if target.part == ObjectPart::Object {
             warnings.extend(row.rules.warnings_on_update(&new, old));
             warnings.extend(strategy.warnings(&new));
@@ -84,31 +84,31 @@ impl Registry {
         if target.part == ObjectPart::Status {
             warnings.extend(row.rules.warnings_on_status(&new));
         }
-        fields::put(&mut new, managers);
-        Ok((outcome(new, current, row, reservation), warnings))
+        fields::put(&mut new, managed_fields);
+        Ok((update_action(new, current, row, reservation), warnings))
     }
 }
 
 /// The resourceVersion that the new object names must be that of the old one, and so must the uid of an
 /// object that is the client's own whole.
-fn check_conditions(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> Result<(), Status> {
+fn check_preconditions(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> Result<(), Status> {
     let (row, name) = (target.row, target.key.name());
-    if target.demand_version {
+    if target.is_replace {
         let (uid, own) = (meta::uid(new), meta::uid(old));
         if !uid.is_empty() && uid != own {
-            return Err(failure::other_uid(row, "", name, uid, own));
+            return Err(failure::uid_mismatch(row, "", name, uid, own));
         }
     }
-    let wanted = version(new)?;
+    let requested = parse_resource_version(new)?;
     let (group, plural) = (&*row.resource.group, &*row.resource.plural);
-    if wanted == 0
-        && target.demand_version
+    if requested == 0
+        && target.is_replace
         && (row.is_custom() || !strategy::of(&row.stored).allow_unconditional_update)
     {
         let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
         return Err(Status::invalid(group, plural, name, vec![error]));
     }
-    if wanted != 0 && wanted != version(old)? {
+    if requested != 0 && requested != parse_resource_version(old)? {
         return Err(failure::object_modified(row, name));
     }
     Ok(())
@@ -118,21 +118,21 @@ fn check_conditions(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> Resu
 ///
 /// # Errors
 /// What Go has against a text that is no number.
-fn version(object: &Value) -> Result<u64, Status> {
+fn parse_resource_version(object: &Value) -> Result<u64, Status> {
     let text = meta::resource_version(object);
     if text.is_empty() {
         return Ok(0);
     }
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| is_number).ok_or_else(|| {
-        let why = if is_number { "value out of range" } else { "invalid syntax" };
-        failure::without_reason(format!("strconv.ParseUint: parsing {text:?}: {why}"))
+        let reason = if is_number { "value out of range" } else { "invalid syntax" };
+        failure::without_reason(format!("strconv.ParseUint: parsing {text:?}: {reason}"))
     })
 }
 
 /// Defaults the object and finds out who owns its fields; answers the managers, which are kept
 /// apart from now on.
-fn settle(
+fn default_and_track(
     target: &UpdateTarget<'_>,
     new: &mut InternalObject,
     old: &InternalObject,
@@ -140,7 +140,7 @@ fn settle(
     let row = target.row;
     defaults::apply(new, row.internal_schema()?);
     row.rules.default(new);
-    if let Managers::Track(manager) = target.managers {
+    if let FieldTracking::Track(manager) = target.tracking {
         fields::track(row, &fields::writer(row, manager, target.part.as_str()), Some(old), new)?;
     }
     Ok(fields::take(new))
@@ -164,7 +164,7 @@ fn prepare(target: &UpdateTarget<'_>, new: &mut Value, old: &Value) -> Result<()
         }
         ObjectPart::Status => kinds::update_status(row.rules, schema, new, old),
         ObjectPart::EphemeralContainers | ObjectPart::Resize => {
-            kinds::update_part(row.rules, schema, target.part.as_str(), new, old);
+            kinds::update_subresource(row.rules, schema, target.part.as_str(), new, old);
         }
         // Only one kind has each of these.
         ObjectPart::Approval | ObjectPart::Finalize => {}
@@ -180,27 +180,27 @@ fn validate(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> FieldErrors 
         ObjectPart::Object | ObjectPart::Scale => kinds::validate_update(row.rules, resource, new, old),
         ObjectPart::Status => kinds::validate_status(row.rules, resource, new, old),
         ObjectPart::Approval => {
-            let mut errors = kinds::validate_part(row.rules, resource, target.part.as_str(), new, old);
+            let mut errors = kinds::validate_subresource(row.rules, resource, target.part.as_str(), new, old);
             errors.extend(kinds::validate_approval(new, old));
             errors
         }
         ObjectPart::EphemeralContainers | ObjectPart::Finalize | ObjectPart::Resize => {
-            kinds::validate_part(row.rules, resource, target.part.as_str(), new, old)
+            kinds::validate_subresource(row.rules, resource, target.part.as_str(), new, old)
         }
         ObjectPart::Server => FieldErrors::new(),
     }
 }
 
-fn outcome(
+fn update_action(
     new: InternalObject,
     current: &ExistingObject,
-    row: &Row,
+    row: &ResourceRow,
     reservation: Option<Reservation>,
 ) -> UpdateAction {
-    if metadata::is_released(&new) && strategy::of(&row.stored).strategy.is_released(&new) {
+    if metadata::is_finalized(&new) && strategy::of(&row.stored).strategy.is_finalized(&new) {
         UpdateAction::Remove(new)
-    } else if row.stored.is_current(&current.body) && managed::same_but_times(&new, &current.value) {
-        UpdateAction::Same
+    } else if row.stored.is_current(&current.body) && managed::equal_ignoring_times(&new, &current.value) {
+        UpdateAction::Unchanged
     } else {
         UpdateAction::Write(new, reservation)
     }

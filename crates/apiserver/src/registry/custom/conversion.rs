@@ -18,10 +18,10 @@ use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::{StoredKind, failure};
 
 /// How long a conversion may take (kube-apiserver's figure).
-const LIMIT: Duration = Duration::from_secs(30);
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A version and its schema.
-type Form = (String, Arc<CustomSchema>);
+type VersionSchema = (String, Arc<CustomSchema>);
 
 /// The way from what is stored of a custom resource to what a version shows, and back. `None` where both are the
 /// same: `webhook` converts where there may be objects in another version.
@@ -39,8 +39,8 @@ pub(super) fn between(
     let served = (api_version, schema.clone());
     let stored = (stored.api_version.clone(), own.clone());
     Some(match webhook {
-        Some(webhook) => Box::new(ByWebhook { webhook: webhook.clone(), served, stored }),
-        None => Box::new(Renamed { kind: resource.kind.to_string(), served, stored }),
+        Some(webhook) => Box::new(WebhookConversion { webhook: webhook.clone(), served, stored }),
+        None => Box::new(NoneConversion { kind: resource.kind.to_string(), served, stored }),
     })
 }
 
@@ -62,8 +62,8 @@ enum ConversionError {
     #[error("returned {received} objects, expected {expected}")]
     Count { received: usize, expected: usize },
     /// `place` says which object it is, where that is said.
-    #[error("returned invalid object{place}: {source}")]
-    Object { place: String, source: ObjectError },
+    #[error("returned invalid object{location}: {source}")]
+    Object { location: String, source: ObjectError },
     #[error("returned invalid metadata: {0}")]
     Metadata(FieldError),
 }
@@ -84,20 +84,20 @@ enum ObjectError {
 pub(super) struct Webhook {
     outbound: Outbound,
     /// Where it is, or why that cannot be told.
-    place: Result<(Server, String), Arc<AddressError>>,
-    review: String,
+    location: Result<(Server, String), Arc<AddressError>>,
+    review_version: String,
 }
 
 impl Webhook {
     /// That of a definition's spec; `None` where versions differ by name only.
-    pub(super) fn of(spec: &Value, outbound: &Outbound) -> Option<Self> {
-        let conversion = spec.get("conversion").filter(|told| meta::text(told, "strategy") == "Webhook")?;
+    pub(super) fn from_spec(spec: &Value, outbound: &Outbound) -> Option<Self> {
+        let conversion = spec.get("conversion").filter(|value| meta::text(value, "strategy") == "Webhook")?;
         let client = conversion.pointer("/webhook/clientConfig").unwrap_or(&Value::Null);
         let versions = conversion.pointer("/webhook/conversionReviewVersions").and_then(Value::as_array);
         let known = |version: &&str| matches!(*version, "v1" | "v1beta1");
         let review = versions.into_iter().flatten().filter_map(Value::as_str).find(known).unwrap_or("v1");
-        let place = outbound::webhook(client).map_err(Arc::new);
-        Some(Self { outbound: outbound.clone(), place, review: review.to_owned() })
+        let location = outbound::parse_client_config(client).map_err(Arc::new);
+        Some(Self { outbound: outbound.clone(), location, review_version: review.to_owned() })
     }
 
     /// The same objects in the version `desired`, in their order.
@@ -105,18 +105,19 @@ impl Webhook {
     /// # Errors
     /// What the webhook did wrong.
     async fn convert(&self, objects: Vec<Value>, desired: &str) -> Result<Vec<Value>, ConversionError> {
-        let (server, path) = self.place.as_ref().map_err(|why| ConversionError::Address(why.clone()))?;
+        let (server, path) =
+            self.location.as_ref().map_err(|error| ConversionError::Address(error.clone()))?;
         let uid = uuid::Uuid::new_v4().to_string();
         let review = json!({
             "kind": "ConversionReview",
-            "apiVersion": format!("apiextensions.k8s.io/{}", self.review),
+            "apiVersion": format!("apiextensions.k8s.io/{}", self.review_version),
             "request": { "uid": uid, "desiredAPIVersion": desired, "objects": objects },
         });
-        let mut answer = self.outbound.post_json(server, path, &review, LIMIT).await?;
-        let mut response = answer["response"].take();
-        let told = meta::text(&response, "uid");
-        if told != uid {
-            return Err(ConversionError::Uid { expected: uid, received: told.to_owned() });
+        let mut reply = self.outbound.post_json(server, path, &review, WEBHOOK_TIMEOUT).await?;
+        let mut response = reply["response"].take();
+        let value = meta::text(&response, "uid");
+        if value != uid {
+            return Err(ConversionError::Uid { expected: uid, received: value.to_owned() });
         }
         let result = response.get("result").unwrap_or(&Value::Null);
         let status = meta::text(result, "status");
@@ -133,30 +134,30 @@ impl Webhook {
         if converted.len() != objects.len() {
             return Err(ConversionError::Count { received: converted.len(), expected: objects.len() });
         }
-        for (at, (converted, asked)) in converted.iter_mut().zip(&objects).enumerate() {
-            check(converted, asked, desired).map_err(|source| {
-                let has_place = !matches!(source, ObjectError::Identity { .. });
-                let place = if has_place { format!(" at index {at}") } else { String::new() };
-                ConversionError::Object { place, source }
+        for (at, (converted, input)) in converted.iter_mut().zip(&objects).enumerate() {
+            check(converted, input, desired).map_err(|source| {
+                let has_index = !matches!(source, ObjectError::Identity { .. });
+                let location = if has_index { format!(" at index {at}") } else { String::new() };
+                ConversionError::Object { location, source }
             })?;
-            keep_metadata(converted, asked).map_err(ConversionError::Metadata)?;
+            restore_metadata(converted, input).map_err(ConversionError::Metadata)?;
         }
         Ok(converted)
     }
 }
 
 /// Checks that a converted object is the one that was asked for, in the wanted version.
-fn check(converted: &Value, asked: &Value, desired: &str) -> Result<(), ObjectError> {
-    let (version, kind, wanted) = (meta::api_version(converted), meta::kind(converted), meta::kind(asked));
+fn check(converted: &Value, input: &Value, desired: &str) -> Result<(), ObjectError> {
+    let (version, kind, expected) = (meta::api_version(converted), meta::kind(converted), meta::kind(input));
     if version != desired {
         return Err(ObjectError::Version { expected: desired.to_owned(), received: version.to_owned() });
     }
-    if kind != wanted {
-        return Err(ObjectError::Kind { expected: wanted.to_owned(), received: kind.to_owned() });
+    if kind != expected {
+        return Err(ObjectError::Kind { expected: expected.to_owned(), received: kind.to_owned() });
     }
     let name: fn(&Value) -> &str = meta::name;
     for (field, of) in [("name", name), ("namespace", meta::namespace), ("UID", meta::uid)] {
-        let (before, after) = (of(asked), of(converted));
+        let (before, after) = (of(input), of(converted));
         if before != after {
             let (before, after) = (before.to_owned(), after.to_owned());
             return Err(ObjectError::Identity { field, before, after });
@@ -166,17 +167,17 @@ fn check(converted: &Value, asked: &Value, desired: &str) -> Result<(), ObjectEr
 }
 
 /// Gives a converted object the metadata that it had: only labels and annotations are the webhook's.
-fn keep_metadata(converted: &mut Value, asked: &Value) -> Result<(), FieldError> {
-    let mut metadata = asked.get("metadata").cloned().unwrap_or_default();
+fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), FieldError> {
+    let mut metadata = input.get("metadata").cloned().unwrap_or_default();
     for field in ["labels", "annotations"] {
         let given = converted.pointer(&format!("/metadata/{field}")).cloned().unwrap_or_default();
         for (key, value) in given.as_object().into_iter().flatten() {
-            let mut wrong = names::qualified_name(&key.to_lowercase());
+            let mut errors = names::qualified_name(&key.to_lowercase());
             if field == "labels" {
-                wrong.extend(names::label_value(value.as_str().unwrap_or_default()));
+                errors.extend(names::label_value(value.as_str().unwrap_or_default()));
             }
-            if let Some(why) = wrong.into_iter().next() {
-                return Err(FieldError::invalid(format_args!("metadata.{field}"), key.as_str(), why));
+            if let Some(error) = errors.into_iter().next() {
+                return Err(FieldError::invalid(format_args!("metadata.{field}"), key.as_str(), error));
             }
         }
         match (metadata.as_object_mut(), given) {
@@ -190,18 +191,22 @@ fn keep_metadata(converted: &mut Value, asked: &Value) -> Result<(), FieldError>
 }
 
 /// The way between two versions by a webhook.
-struct ByWebhook {
+struct WebhookConversion {
     webhook: Webhook,
     /// What is shown.
-    served: Form,
+    served: VersionSchema,
     /// What is stored.
-    stored: Form,
+    stored: VersionSchema,
 }
 
-impl ByWebhook {
+impl WebhookConversion {
     /// Waits for the webhook on this thread, whose other tasks move to another one meanwhile.
     /// Converted objects are kept (see [`crate::resources`]), so that this is rare.
-    fn convert(&self, mut objects: Vec<Value>, (desired, schema): &Form) -> Result<Vec<Value>, Status> {
+    fn convert(
+        &self,
+        mut objects: Vec<Value>,
+        (desired, schema): &VersionSchema,
+    ) -> Result<Vec<Value>, Status> {
         // What was stored before the storage version changed may be in the wanted one already.
         let differ: Vec<usize> =
             (0..objects.len()).filter(|at| meta::api_version(&objects[*at]) != desired).collect();
@@ -209,9 +214,9 @@ impl ByWebhook {
             let foreign: Vec<Value> = differ.iter().map(|at| objects[*at].take()).collect();
             let first = foreign.first().unwrap_or(&Value::Null);
             let from = format!("{}, Kind={}", meta::api_version(first), meta::kind(first));
-            let asked = || Handle::current().block_on(self.webhook.convert(foreign, desired));
-            let converted = tokio::task::block_in_place(asked)
-                .map_err(|why| failure::without_reason(format!("conversion webhook for {from} {why}")))?;
+            let input = || Handle::current().block_on(self.webhook.convert(foreign, desired));
+            let converted = tokio::task::block_in_place(input)
+                .map_err(|error| failure::without_reason(format!("conversion webhook for {from} {error}")))?;
             for (at, converted) in differ.into_iter().zip(converted) {
                 objects[at] = converted;
             }
@@ -223,13 +228,13 @@ impl ByWebhook {
         Ok(objects)
     }
 
-    fn convert_one(&self, object: Value, form: &Form) -> Result<Value, Status> {
-        let mut converted = self.convert(vec![object], form)?;
+    fn convert_one(&self, object: Value, target: &VersionSchema) -> Result<Value, Status> {
+        let mut converted = self.convert(vec![object], target)?;
         converted.pop().ok_or_else(|| Status::internal("a conversion lost its object"))
     }
 }
 
-impl Conversion for ByWebhook {
+impl Conversion for WebhookConversion {
     fn to_served(&self, stored: Value) -> Result<Value, Status> {
         self.convert_one(stored, &self.served)
     }
@@ -244,23 +249,23 @@ impl Conversion for ByWebhook {
 }
 
 /// A custom resource in a version that differs by its name and by what its schema knows.
-struct Renamed {
+struct NoneConversion {
     kind: String,
     /// What is shown.
-    served: Form,
+    served: VersionSchema,
     /// What is stored.
-    stored: Form,
+    stored: VersionSchema,
 }
 
-impl Renamed {
-    fn rename(&self, mut object: Value, (api_version, schema): &Form) -> Result<Value, Status> {
+impl NoneConversion {
+    fn rename(&self, mut object: Value, (api_version, schema): &VersionSchema) -> Result<Value, Status> {
         meta::set_type(&mut object, api_version, &self.kind);
         decode::prune(&mut object, schema.get()?);
         Ok(object)
     }
 }
 
-impl Conversion for Renamed {
+impl Conversion for NoneConversion {
     fn to_served(&self, stored: Value) -> Result<Value, Status> {
         self.rename(stored, &self.served)
     }
@@ -276,23 +281,23 @@ mod tests {
 
     #[test]
     fn a_webhook_changes_no_more_than_it_may() {
-        let asked = json!({"apiVersion": "g/v1", "kind": "K", "metadata": {"name": "a", "finalizers": ["x/y"],
+        let input = json!({"apiVersion": "g/v1", "kind": "K", "metadata": {"name": "a", "finalizers": ["x/y"],
             "labels": {"old": "1"}}});
-        let answer = |metadata: Value| json!({"apiVersion": "g/v2", "kind": "K", "metadata": metadata});
-        let mut good = answer(json!({"name": "a", "annotations": {"new": "2"}}));
-        check(&good, &asked, "g/v2").unwrap();
-        keep_metadata(&mut good, &asked).unwrap();
+        let reply = |metadata: Value| json!({"apiVersion": "g/v2", "kind": "K", "metadata": metadata});
+        let mut good = reply(json!({"name": "a", "annotations": {"new": "2"}}));
+        check(&good, &input, "g/v2").unwrap();
+        restore_metadata(&mut good, &input).unwrap();
         assert_eq!(
             good["metadata"],
             json!({"name": "a", "finalizers": ["x/y"], "annotations": {"new": "2"}})
         );
-        assert!(keep_metadata(&mut answer(json!({"name": "a", "labels": {"a b": ""}})), &asked).is_err());
+        assert!(restore_metadata(&mut reply(json!({"name": "a", "labels": {"a b": ""}})), &input).is_err());
         let rows = [
-            (answer(json!({"name": "b"})), "g/v2", "must have the same name: a != b"),
-            (answer(json!({"name": "a"})), "g/v3", "invalid groupVersion (expected g/v3, received g/v2)"),
+            (reply(json!({"name": "b"})), "g/v2", "must have the same name: a != b"),
+            (reply(json!({"name": "a"})), "g/v3", "invalid groupVersion (expected g/v3, received g/v2)"),
         ];
         for (converted, desired, want) in rows {
-            assert_eq!(check(&converted, &asked, desired).unwrap_err().to_string(), want);
+            assert_eq!(check(&converted, &input, desired).unwrap_err().to_string(), want);
         }
     }
 }

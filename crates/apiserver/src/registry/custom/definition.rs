@@ -10,7 +10,7 @@ use crate::outbound::Outbound;
 use crate::registry::custom::conversion::{self, Webhook};
 use crate::registry::custom::{flag, versions};
 use crate::resources::schema::CustomSchema;
-use crate::resources::{Custom, Row, ScalePaths, SelectableFields, StoredKind};
+use crate::resources::{CrdInfo, ResourceRow, ScalePaths, SelectableFields, StoredKind};
 use crate::storage::Encryption;
 
 /// What can be done with custom objects.
@@ -22,23 +22,23 @@ pub(super) fn rows_of(
     terminating: bool,
     encryption: &Encryption,
     outbound: &Outbound,
-) -> Vec<Arc<Row>> {
-    let webhook = Webhook::of(definition.get("spec").unwrap_or(&Value::Null), outbound);
+) -> Vec<Arc<ResourceRow>> {
+    let webhook = Webhook::from_spec(definition.get("spec").unwrap_or(&Value::Null), outbound);
     let Some(storage) = versions(definition).iter().find(|version| flag(version, "storage")) else {
         return Vec::new();
     };
-    let Some(kept) = schema_of(storage) else { return Vec::new() };
-    let stored = stored_kind(definition, storage, kept.clone(), webhook.is_none(), encryption);
+    let Some(storage_schema) = schema_of(storage) else { return Vec::new() };
+    let stored = stored_kind(definition, storage, storage_schema.clone(), webhook.is_none(), encryption);
     // Objects that were stored before the storage version changed are converted for that one, too.
-    let before = definition.pointer("/status/storedVersions").and_then(Value::as_array);
-    let is_mixed = before.into_iter().flatten().any(|version| Some(version) != storage.get("name"));
+    let stored_versions = definition.pointer("/status/storedVersions").and_then(Value::as_array);
+    let is_mixed = stored_versions.into_iter().flatten().any(|version| Some(version) != storage.get("name"));
     let mut rows = Vec::new();
     for version in versions(definition).iter().filter(|version| flag(version, "served")) {
         // Schemas are large: that of the storage version is there already.
         let is_storage = flag(version, "storage");
-        let schema = if is_storage { Some(kept.clone()) } else { schema_of(version) };
+        let schema = if is_storage { Some(storage_schema.clone()) } else { schema_of(version) };
         let Some(schema) = schema else { continue };
-        let custom = Custom {
+        let custom = CrdInfo {
             definition: meta::name(definition).to_owned(),
             scale: version.pointer("/subresources/scale").map(scale_paths),
             fields: SelectableFields::of_version(version),
@@ -47,7 +47,7 @@ pub(super) fn rows_of(
         let resource = resource_of(definition, version);
         let webhook = webhook.as_ref().filter(|_| is_mixed || !is_storage);
         let conversion = conversion::between(&stored, &resource, &schema, webhook);
-        rows.push(Arc::new(Row::custom(resource, schema, stored.clone(), custom, conversion)));
+        rows.push(Arc::new(ResourceRow::custom(resource, schema, stored.clone(), custom, conversion)));
     }
     rows
 }
@@ -56,11 +56,11 @@ fn stored_kind(
     definition: &Value,
     storage: &Value,
     schema: Arc<CustomSchema>,
-    is_renamed: bool,
+    converts_by_rename: bool,
     encryption: &Encryption,
 ) -> Arc<StoredKind> {
     let (resource, fields) = (resource_of(definition, storage), SelectableFields::of_version(storage));
-    Arc::new(StoredKind::custom(&resource, schema, fields, is_renamed).encrypted(encryption))
+    Arc::new(StoredKind::custom(&resource, schema, fields, converts_by_rename).with_encryption(encryption))
 }
 
 fn schema_of(version: &Value) -> Option<Arc<CustomSchema>> {
@@ -96,14 +96,14 @@ fn resource_of(definition: &Value, version: &Value) -> Resource {
     };
     let kind = own(text(names, "kind"));
     let mut subresources = Vec::new();
-    let parts: Vec<Str> = ["get", "patch", "update"].into_iter().map(Str::Borrowed).collect();
+    let verbs: Vec<Str> = ["get", "patch", "update"].into_iter().map(Str::Borrowed).collect();
     if version.pointer("/subresources/status").is_some() {
         subresources.push(Subresource {
             name: "status".into(),
             group: Str::default(),
             version: Str::default(),
             kind: kind.clone(),
-            verbs: parts.clone(),
+            verbs: verbs.clone(),
         });
     }
     if version.pointer("/subresources/scale").is_some() {
@@ -112,7 +112,7 @@ fn resource_of(definition: &Value, version: &Value) -> Resource {
             group: "autoscaling".into(),
             version: "v1".into(),
             kind: "Scale".into(),
-            verbs: parts,
+            verbs,
         });
     }
     Resource {

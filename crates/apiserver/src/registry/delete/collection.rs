@@ -9,18 +9,18 @@ use crate::registry::options::{self, DeleteOptions};
 use crate::registry::read::namespace_of;
 use crate::registry::{Registry, Reply, render, selection, strategy};
 use crate::request::Call;
-use crate::resources::Row;
+use crate::resources::ResourceRow;
 use crate::storage::Object;
 
 /// Objects of a collection that are deleted at the same time.
-const COLLECTION_WIDTH: usize = 16;
+const CONCURRENCY_MAX: usize = 16;
 
 impl Registry {
     /// DELETE of a collection: every object that the selectors take, each on its own; with a limit, those
     /// of the first page.
     pub(in crate::registry) async fn delete_collection(
         &self,
-        row: &Arc<Row>,
+        row: &Arc<ResourceRow>,
         call: &Call,
     ) -> Result<Reply, Status> {
         if row.resource.is_namespaced() {
@@ -33,12 +33,12 @@ impl Registry {
         }
         let list_options = call.info.list_options()?;
         options::check_list(&list_options)?;
-        let selection = selection::of_options(row, namespace_of(row, call), None, &list_options)?;
-        let options = DeleteOptions { is_listed: true, ..DeleteOptions::of_call(call)? };
+        let selection = selection::from_options(row, namespace_of(row, call), None, &list_options)?;
+        let options = DeleteOptions { is_collection: true, ..DeleteOptions::from_call(call)? };
         let (objects, meta) = self.list_page(row, &selection, &list_options).await?;
-        for some in objects.chunks(COLLECTION_WIDTH) {
-            let mut deletions = Vec::with_capacity(some.len());
-            for object in some {
+        for batch in objects.chunks(CONCURRENCY_MAX) {
+            let mut deletions = Vec::with_capacity(batch.len());
+            for object in batch {
                 deletions.push(self.delete_listed(row, object, &call.user, &options));
             }
             for result in futures::future::join_all(deletions).await {
@@ -52,7 +52,7 @@ impl Registry {
     /// Deletes an object of a list; gone already is as good as deleted.
     async fn delete_listed(
         &self,
-        row: &Arc<Row>,
+        row: &Arc<ResourceRow>,
         object: &Object,
         user: &UserInfo,
         options: &DeleteOptions,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::registry::metadata;
 use crate::registry::options::{DeleteOptions, Propagation};
 use crate::registry::strategy::{self, GarbageCollection, Strategy};
-use crate::resources::Row;
+use crate::resources::ResourceRow;
 
 /// Finalizer that leaves dependents without owner.
 const ORPHAN: &str = "orphan";
@@ -16,9 +16,9 @@ const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
 /// What is to be done with an object.
-pub(crate) enum Step {
+pub(crate) enum DeleteAction {
     /// Nothing: it is on its way already.
-    Leave,
+    Unchanged,
     /// Store this and wait.
     Mark(Value),
     /// Remove it; this is its last state.
@@ -26,25 +26,30 @@ pub(crate) enum Step {
 }
 
 /// Decides what deleting `object` means now.
-pub(super) fn step(row: &Row, mut object: Value, options: &DeleteOptions, now: Timestamp) -> Step {
+pub(super) fn plan_delete(
+    row: &ResourceRow,
+    mut object: Value,
+    options: &DeleteOptions,
+    now: Timestamp,
+) -> DeleteAction {
     let settings = strategy::of(&row.stored);
-    if let Some(step) = settings.strategy.begin_delete(&mut object, now) {
-        return step;
+    if let Some(action) = settings.strategy.begin_delete(&mut object, now) {
+        return action;
     }
-    let grace = match graceful(settings.strategy, &mut object, options, now) {
-        Grace::Pending => return Step::Leave,
+    let grace = match apply_grace_period(settings.strategy, &mut object, options, now) {
+        Grace::Pending => return DeleteAction::Unchanged,
         Grace::None => None,
         Grace::Seconds(seconds) => Some(seconds),
     };
     set_propagation(settings.garbage_collection, &mut object, options);
-    let held = !meta::finalizers(&object).is_empty();
+    let has_finalizers = !meta::finalizers(&object).is_empty();
     match grace {
-        Some(seconds) if held || seconds > 0 => Step::Mark(object),
-        None if held => {
+        Some(seconds) if has_finalizers || seconds > 0 => DeleteAction::Mark(object),
+        None if has_finalizers => {
             metadata::mark_deleting(&mut object, now);
-            Step::Mark(object)
+            DeleteAction::Mark(object)
         }
-        _ => Step::Remove(object),
+        _ => DeleteAction::Remove(object),
     }
 }
 
@@ -58,23 +63,28 @@ enum Grace {
 }
 
 /// Marks an object of a kind that is deleted gracefully.
-fn graceful(strategy: &dyn Strategy, object: &mut Value, options: &DeleteOptions, now: Timestamp) -> Grace {
+fn apply_grace_period(
+    strategy: &dyn Strategy,
+    object: &mut Value,
+    options: &DeleteOptions,
+    now: Timestamp,
+) -> Grace {
     let Some(seconds) = strategy.grace_period_s(object, options) else { return Grace::None };
     if let Some(at) = meta::deletion_timestamp(object).and_then(time::parse) {
         // One whose time is up is still there when its removal failed.
         let left = meta::deletion_grace_period_seconds(object).filter(|left| *left > 0);
         let Some(left) = left else { return Grace::None };
         return match options.grace_period_s {
-            Some(wanted) if wanted < left => {
-                let wanted = if wanted < 0 { 1 } else { wanted };
-                metadata::mark_graceful(object, metadata::shifted(at, wanted - left), wanted);
-                Grace::Seconds(wanted)
+            Some(requested) if requested < left => {
+                let requested = if requested < 0 { 1 } else { requested };
+                metadata::mark_graceful(object, metadata::add_seconds(at, requested - left), requested);
+                Grace::Seconds(requested)
             }
             _ => Grace::Pending,
         };
     }
-    metadata::mark_graceful(object, metadata::shifted(now, seconds), seconds);
-    metadata::raise_generation(object);
+    metadata::mark_graceful(object, metadata::add_seconds(now, seconds), seconds);
+    metadata::bump_generation(object);
     Grace::Seconds(seconds)
 }
 
@@ -115,7 +125,7 @@ mod tests {
     use super::*;
     use crate::resources::ResourceIndex;
 
-    fn row(group: &str, plural: &str) -> Arc<Row> {
+    fn row(group: &str, plural: &str) -> Arc<ResourceRow> {
         ResourceIndex::builtin().find(group, "v1", plural).unwrap().clone()
     }
 
@@ -131,7 +141,8 @@ mod tests {
     #[test]
     fn pods_on_a_node_are_marked_and_their_grace_only_shrinks() {
         let (pods, now) = (row("", "pods"), Timestamp::UNIX_EPOCH);
-        let Step::Mark(marked) = step(&pods, pod(json!({})), &DeleteOptions::default(), now) else {
+        let DeleteAction::Mark(marked) = plan_delete(&pods, pod(json!({})), &DeleteOptions::default(), now)
+        else {
             panic!()
         };
         assert_eq!(meta::deletion_grace_period_seconds(&marked), Some(45));
@@ -140,21 +151,22 @@ mod tests {
             (2, Some("1970-01-01T00:00:45Z"))
         );
         let longer = DeleteOptions { grace_period_s: Some(60), ..DeleteOptions::default() };
-        assert!(matches!(step(&pods, marked.clone(), &longer, now), Step::Leave));
+        assert!(matches!(plan_delete(&pods, marked.clone(), &longer, now), DeleteAction::Unchanged));
         let shorter = DeleteOptions { grace_period_s: Some(5), ..DeleteOptions::default() };
-        let Step::Mark(shortened) = step(&pods, marked, &shorter, now) else { panic!() };
+        let DeleteAction::Mark(shortened) = plan_delete(&pods, marked, &shorter, now) else { panic!() };
         assert_eq!(meta::deletion_timestamp(&shortened), Some("1970-01-01T00:00:05Z"));
         assert_eq!(meta::generation(&shortened), 2);
         let at_once = DeleteOptions { grace_period_s: Some(0), ..DeleteOptions::default() };
-        let Step::Remove(last) = step(&pods, shortened, &at_once, now) else { panic!() };
-        assert!(matches!(step(&pods, last, &DeleteOptions::default(), now), Step::Remove(_)));
+        let DeleteAction::Remove(last) = plan_delete(&pods, shortened, &at_once, now) else { panic!() };
+        assert!(matches!(plan_delete(&pods, last, &DeleteOptions::default(), now), DeleteAction::Remove(_)));
     }
 
     #[test]
     fn pods_without_a_node_or_finished_go_at_once() {
         let (pods, now) = (row("", "pods"), Timestamp::UNIX_EPOCH);
         for extra in [json!({"/spec/nodeName": ""}), json!({"/status/phase": "Succeeded"})] {
-            let Step::Remove(last) = step(&pods, pod(extra), &DeleteOptions::default(), now) else {
+            let DeleteAction::Remove(last) = plan_delete(&pods, pod(extra), &DeleteOptions::default(), now)
+            else {
                 panic!()
             };
             assert_eq!(meta::deletion_grace_period_seconds(&last), Some(0));
@@ -165,21 +177,23 @@ mod tests {
     fn propagation_is_written_as_a_finalizer() {
         let now = Timestamp::UNIX_EPOCH;
         let object = json!({"metadata": {"name": "j"}});
-        let Step::Mark(job) = step(&row("batch", "jobs"), object.clone(), &DeleteOptions::default(), now)
+        let DeleteAction::Mark(job) =
+            plan_delete(&row("batch", "jobs"), object.clone(), &DeleteOptions::default(), now)
         else {
             panic!()
         };
         assert_eq!(meta::finalizers(&job), [ORPHAN]);
         let foreground =
             DeleteOptions { propagation: Some(Propagation::Foreground), ..DeleteOptions::default() };
-        let Step::Mark(map) = step(&row("", "configmaps"), object.clone(), &foreground, now) else {
+        let DeleteAction::Mark(map) = plan_delete(&row("", "configmaps"), object.clone(), &foreground, now)
+        else {
             panic!()
         };
         assert_eq!(meta::finalizers(&map), [FOREGROUND]);
         assert_eq!(meta::deletion_grace_period_seconds(&map), Some(0));
         assert!(matches!(
-            step(&row("", "configmaps"), object, &DeleteOptions::default(), now),
-            Step::Remove(_)
+            plan_delete(&row("", "configmaps"), object, &DeleteOptions::default(), now),
+            DeleteAction::Remove(_)
         ));
     }
 
@@ -187,8 +201,14 @@ mod tests {
     fn namespaces_wait_for_their_finalizers() {
         let (namespaces, now) = (row("", "namespaces"), Timestamp::UNIX_EPOCH);
         let object = json!({"metadata": {"name": "n"}, "spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}});
-        let Step::Mark(marked) = step(&namespaces, object, &DeleteOptions::default(), now) else { panic!() };
+        let DeleteAction::Mark(marked) = plan_delete(&namespaces, object, &DeleteOptions::default(), now)
+        else {
+            panic!()
+        };
         assert_eq!(marked["status"]["phase"], "Terminating");
-        assert!(matches!(step(&namespaces, marked, &DeleteOptions::default(), now), Step::Leave));
+        assert!(matches!(
+            plan_delete(&namespaces, marked, &DeleteOptions::default(), now),
+            DeleteAction::Unchanged
+        ));
     }
 }

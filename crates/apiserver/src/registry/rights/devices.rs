@@ -9,7 +9,7 @@ use coracle_api::status::Status;
 use coracle_plan::rbac::Target;
 use serde_json::{Value, json};
 
-use super::Write;
+use super::WriteRequest;
 use crate::registry::Registry;
 use crate::registry::change::ObjectPart;
 
@@ -17,7 +17,7 @@ const GROUP: &str = "resource.k8s.io";
 /// The label of namespaces whose claims may be to devices that others use.
 const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 /// What the token of a ServiceAccount says about the node that it was made for.
-const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
+const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 
 fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
     object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
@@ -28,86 +28,104 @@ fn is_admin(object: &Value) -> bool {
 }
 
 /// Finds what of a claim or a template the user may not write.
-pub(super) async fn refused(registry: &Registry, write: &Write<'_>) -> Result<FieldErrors, Status> {
+pub(super) async fn forbidden_fields(
+    registry: &Registry,
+    write: &WriteRequest<'_>,
+) -> Result<FieldErrors, Status> {
     let is_claim = write.row.is(GROUP, "resourceclaims");
     let spec = match write.old {
         None if is_claim => "/spec",
         None if write.row.is(GROUP, "resourceclaimtemplates") => "/spec/spec",
         Some(old) if is_claim && write.part == ObjectPart::Status => {
-            let mut errors = admin_results(registry, write, old).await?;
-            errors.extend(allocation(registry, write).await);
+            let mut errors = check_admin_results(registry, write, old).await?;
+            errors.extend(authorize_status(registry, write).await);
             return Ok(errors);
         }
         _ => return Ok(FieldErrors::new()),
     };
     let requests = items(write.new, &format!("{spec}/devices/requests"));
-    let asked = requests.iter().position(|request| request.get("exactly").is_some_and(is_admin));
-    match asked {
+    let admin_index = requests.iter().position(|request| request.get("exactly").is_some_and(is_admin));
+    match admin_index {
         // Told so for templates, too.
-        Some(i) => admin(registry, write, format!("spec.devices.requests[{i}].adminAccess")).await,
+        Some(i) => {
+            require_admin_namespace(registry, write, format!("spec.devices.requests[{i}].adminAccess")).await
+        }
         None => Ok(FieldErrors::new()),
     }
 }
 
-async fn admin_results(registry: &Registry, write: &Write<'_>, old: &Value) -> Result<FieldErrors, Status> {
+async fn check_admin_results(
+    registry: &Registry,
+    write: &WriteRequest<'_>,
+    old: &Value,
+) -> Result<FieldErrors, Status> {
     let results = |claim| items(claim, "/status/allocation/devices/results").iter().position(is_admin);
     match results(write.new).filter(|_| results(old).is_none()) {
         Some(i) => {
-            admin(registry, write, format!("status.allocation.devices.results[{i}].adminAccess")).await
+            require_admin_namespace(
+                registry,
+                write,
+                format!("status.allocation.devices.results[{i}].adminAccess"),
+            )
+            .await
         }
         None => Ok(FieldErrors::new()),
     }
 }
 
 /// The namespace must be one for administrators.
-async fn admin(registry: &Registry, write: &Write<'_>, place: String) -> Result<FieldErrors, Status> {
+async fn require_admin_namespace(
+    registry: &Registry,
+    write: &WriteRequest<'_>,
+    target: String,
+) -> Result<FieldErrors, Status> {
     let namespace = registry.lister().lookup("", "namespaces", "", write.namespace).await?;
     let namespace = namespace.and_then(|namespace| namespace.value());
     let label = namespace.as_ref().and_then(|namespace| meta::labels(namespace)?.get(ADMIN_LABEL)?.as_str());
     if label == Some("true") {
         return Ok(FieldErrors::new());
     }
-    let why = format!(
+    let detail = format!(
         "admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace"
     );
-    Ok(vec![FieldError::forbidden(place, why)])
+    Ok(vec![FieldError::forbidden(target, detail)])
 }
 
 /// Who writes what a claim got, and who uses it, needs the right to bind it; what a driver tells of its
 /// devices needs the right to speak for the driver, on any node or on the writer's own.
-async fn allocation(registry: &Registry, write: &Write<'_>) -> FieldErrors {
+async fn authorize_status(registry: &Registry, write: &WriteRequest<'_>) -> FieldErrors {
     let verb = write.verb.as_str();
     let mut errors = FieldErrors::new();
     let binds = write.changes("/status/allocation") || write.changes("/status/reservedFor");
-    if binds && !write.may(registry, verb, part("binding", None)).await {
-        let why = format!(
+    if binds && !write.is_authorized(registry, verb, claim_subresource("binding", None)).await {
+        let detail = format!(
             "changing status.allocation or status.reservedFor requires {verb} permission on resourceclaims/binding"
         );
-        errors.push(FieldError::forbidden("status.allocation", why));
+        errors.push(FieldError::forbidden("status.allocation", detail));
     }
     let before = write.old.map(|old| items(old, "/status/devices")).unwrap_or_default();
     let before: HashSet<&Value> = before.iter().collect();
-    let told: HashSet<&Value> = items(write.new, "/status/devices").iter().collect();
-    let changed = before.symmetric_difference(&told);
+    let after: HashSet<&Value> = items(write.new, "/status/devices").iter().collect();
+    let changed = before.symmetric_difference(&after);
     let drivers: BTreeSet<&str> = changed.map(|device| meta::text(device, "driver")).collect();
-    let is_near = is_on_own_node(write);
+    let is_associated = is_on_own_node(write);
     for driver in drivers {
-        let (anywhere, near) = (format!("arbitrary-node:{verb}"), format!("associated-node:{verb}"));
-        let place = part("driver", Some(driver));
-        let may_speak = write.may(registry, &anywhere, place).await
-            || (is_near && write.may(registry, &near, place).await);
-        if !may_speak {
-            let why = format!(
+        let (arbitrary, associated) = (format!("arbitrary-node:{verb}"), format!("associated-node:{verb}"));
+        let target = claim_subresource("driver", Some(driver));
+        let is_allowed = write.is_authorized(registry, &arbitrary, target).await
+            || (is_associated && write.is_authorized(registry, &associated, target).await);
+        if !is_allowed {
+            let detail = format!(
                 "changing status.devices requires {verb} permission on resourceclaims/driver for {driver:?}"
             );
-            errors.push(FieldError::forbidden("status.devices", why));
+            errors.push(FieldError::forbidden("status.devices", detail));
         }
     }
     errors
 }
 
 /// A part of claims that exists for the sake of rights alone.
-fn part<'a>(subresource: &'a str, name: Option<&'a str>) -> Target<'a> {
+fn claim_subresource<'a>(subresource: &'a str, name: Option<&'a str>) -> Target<'a> {
     Target::Resource {
         group: GROUP,
         plural: "resourceclaims",
@@ -118,8 +136,8 @@ fn part<'a>(subresource: &'a str, name: Option<&'a str>) -> Target<'a> {
 }
 
 /// Whether the devices of the claim are on the node for which the writer's token was made.
-fn is_on_own_node(write: &Write<'_>) -> bool {
-    let Some([own]) = write.user.extra.get(NODE_OF_TOKEN).map(Vec::as_slice) else { return false };
+fn is_on_own_node(write: &WriteRequest<'_>) -> bool {
+    let Some([own]) = write.user.extra.get(NODE_NAME_KEY).map(Vec::as_slice) else { return false };
     let terms = items(write.new, "/status/allocation/nodeSelector/nodeSelectorTerms");
     terms
         .iter()

@@ -12,7 +12,7 @@ use coracle_api::user::UserInfo;
 use coracle_plan::rbac::{GROUP, Rule, Target, binding_of, rules_of, uncovered};
 use serde_json::Value;
 
-use super::Write;
+use super::WriteRequest;
 use crate::registry::Registry;
 use crate::request::Verb;
 use crate::resources::failure;
@@ -25,7 +25,10 @@ const BOOKKEEPING: [&str; 4] = ["finalizers", "ownerReferences", "managedFields"
 ///
 /// # Errors
 /// 403 with what is missing; 404 when the role that is bound does not exist.
-pub(super) async fn check(registry: &Registry, write: &Write<'_>) -> Result<(), Status> {
+pub(super) async fn confirm_no_escalation(
+    registry: &Registry,
+    write: &WriteRequest<'_>,
+) -> Result<(), Status> {
     let (plural, new, user) = (&*write.row.resource.plural, write.new, write.user);
     if &*write.row.resource.group != GROUP || user.in_group(UserInfo::MASTERS) {
         return Ok(());
@@ -34,11 +37,11 @@ pub(super) async fn check(registry: &Registry, write: &Write<'_>) -> Result<(), 
         return Ok(());
     }
     let namespace = Some(write.namespace).filter(|namespace| !namespace.is_empty());
-    let wanted = match plural {
+    let granted = match plural {
         "roles" | "clusterroles" => {
             // What is made has no name in the path, by which the right is asked for.
             let name = Some(meta::name(new)).filter(|_| write.verb != Verb::Create);
-            if may(registry, write, "escalate", plural, namespace, name).await {
+            if is_authorized(registry, write, "escalate", plural, namespace, name).await {
                 return Ok(());
             }
             rules_of(new)
@@ -49,11 +52,11 @@ pub(super) async fn check(registry: &Registry, write: &Write<'_>) -> Result<(), 
                 "Role" => ("roles", namespace),
                 "ClusterRole" => ("clusterroles", None),
                 other => {
-                    let why = format!("unsupported role reference kind: {other:?}");
-                    return Err(failure::without_reason(why));
+                    let message = format!("unsupported role reference kind: {other:?}");
+                    return Err(failure::without_reason(message));
                 }
             };
-            if may(registry, write, "bind", plural, namespace, Some(&role.name)).await {
+            if is_authorized(registry, write, "bind", plural, namespace, Some(&role.name)).await {
                 return Ok(());
             }
             registry
@@ -62,31 +65,31 @@ pub(super) async fn check(registry: &Registry, write: &Write<'_>) -> Result<(), 
                 .ok_or_else(|| Status::not_found(GROUP, plural, &role.name))?
         }
     };
-    let owned = registry.authorizer().rules(user, namespace);
-    let owned: Vec<&Rule> = owned.iter().collect();
-    let missing = uncovered(&owned, &wanted);
+    let held = registry.authorizer().rules(user, namespace);
+    let held: Vec<&Rule> = held.iter().collect();
+    let missing = uncovered(&held, &granted);
     if !missing.is_empty() {
-        return Err(refusal(plural, user, meta::name(new), &missing));
+        return Err(escalation_error(plural, user, meta::name(new), &missing));
     }
     // What an aggregated role holds is decided by labels, so that its writer must own everything.
-    let is_open = is_aggregated(new) || write.old.is_some_and(is_aggregated);
-    if is_open && !uncovered(&owned, &everything()).is_empty() {
-        let why = "must have cluster-admin privileges to use the aggregationRule";
-        return Err(Status::forbidden(GROUP, plural, meta::name(new), why));
+    let aggregates = is_aggregated(new) || write.old.is_some_and(is_aggregated);
+    if aggregates && !uncovered(&held, &wildcard_rules()).is_empty() {
+        let message = "must have cluster-admin privileges to use the aggregationRule";
+        return Err(Status::forbidden(GROUP, plural, meta::name(new), message));
     }
     Ok(())
 }
 
-async fn may(
+async fn is_authorized(
     registry: &Registry,
-    write: &Write<'_>,
+    write: &WriteRequest<'_>,
     verb: &str,
     plural: &str,
     namespace: Option<&str>,
     name: Option<&str>,
 ) -> bool {
     let target = Target::Resource { group: GROUP, plural, subresource: None, namespace, name };
-    write.may(registry, verb, target).await
+    write.is_authorized(registry, verb, target).await
 }
 
 /// Whether a write leaves all but [`BOOKKEEPING`] as it is.
@@ -107,7 +110,7 @@ fn is_aggregated(role: &Value) -> bool {
     selectors.is_some_and(|selectors| !selectors.is_empty())
 }
 
-fn everything() -> [Rule; 2] {
+fn wildcard_rules() -> [Rule; 2] {
     let any = || vec!["*".to_owned()];
     [
         Rule { verbs: any(), api_groups: any(), resources: any(), ..Rule::default() },
@@ -115,13 +118,13 @@ fn everything() -> [Rule; 2] {
     ]
 }
 
-fn refusal(plural: &str, user: &UserInfo, name: &str, missing: &[Rule]) -> Status {
-    let mut why = format!(
+fn escalation_error(plural: &str, user: &UserInfo, name: &str, missing: &[Rule]) -> Status {
+    let mut message = format!(
         "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:",
         user.name,
         go_list(&user.groups)
     );
-    let mut told = BTreeSet::new();
+    let mut lines = BTreeSet::new();
     for rule in compact(missing) {
         let parts = [
             ("APIGroups", &rule.api_groups),
@@ -135,10 +138,10 @@ fn refusal(plural: &str, user: &UserInfo, name: &str, missing: &[Rule]) -> Statu
             .filter(|(_, values)| !values.is_empty())
             .map(|(key, values)| format!("{key}:{}", go_list(values)))
             .collect();
-        told.insert(format!("\n{{{}}}", parts.join(", ")));
+        lines.insert(format!("\n{{{}}}", parts.join(", ")));
     }
-    why.extend(told);
-    Status::forbidden(GROUP, plural, name, why)
+    message.extend(lines);
+    Status::forbidden(GROUP, plural, name, message)
 }
 
 /// Joins the verbs of rules that are otherwise the same.
@@ -169,8 +172,12 @@ mod tests {
             resources: vec!["pods".into()],
             ..Rule::default()
         };
-        let status =
-            refusal("clusterroles", &UserInfo::new("ann", ["g"]), "r", &[rule("get"), rule("delete")]);
+        let status = escalation_error(
+            "clusterroles",
+            &UserInfo::new("ann", ["g"]),
+            "r",
+            &[rule("get"), rule("delete")],
+        );
         assert_eq!(
             status.message,
             "clusterroles.rbac.authorization.k8s.io \"r\" is forbidden: user \"ann\" (groups=[\"g\" \

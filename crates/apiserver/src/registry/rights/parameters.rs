@@ -9,7 +9,7 @@ use coracle_api::user::UserInfo;
 use coracle_plan::rbac::Target;
 use serde_json::Value;
 
-use super::Write;
+use super::WriteRequest;
 use crate::registry::Registry;
 
 const GROUP: &str = "admissionregistration.k8s.io";
@@ -20,23 +20,26 @@ const POLICIES: [(&str, &str); 2] = [
 ];
 
 /// Finds a reference to parameters that the user may not read.
-pub(super) async fn refused(registry: &Registry, write: &Write<'_>) -> Result<FieldErrors, Status> {
+pub(super) async fn forbidden_fields(
+    registry: &Registry,
+    write: &WriteRequest<'_>,
+) -> Result<FieldErrors, Status> {
     if write.user.in_group(UserInfo::MASTERS) {
         return Ok(FieldErrors::new());
     }
     for (policies, bindings) in POLICIES {
         if write.row.is(GROUP, policies) {
-            return Ok(of_policy(registry, write).await);
+            return Ok(authorize_policy(registry, write).await);
         }
         if write.row.is(GROUP, bindings) {
-            return of_binding(registry, write, policies).await;
+            return authorize_binding(registry, write, policies).await;
         }
     }
     Ok(FieldErrors::new())
 }
 
 /// Group and plural of a kind of parameters; anything where the kind is not known.
-fn resource(registry: &Registry, kind: Option<&Value>) -> (String, String) {
+fn param_resource(registry: &Registry, kind: Option<&Value>) -> (String, String) {
     let parts =
         kind.and_then(|kind| Some((split_api_version(text(kind, "apiVersion"))?, text(kind, "kind"))));
     let Some(((group, version), kind)) = parts else { return ("*".to_owned(), "*".to_owned()) };
@@ -45,11 +48,11 @@ fn resource(registry: &Registry, kind: Option<&Value>) -> (String, String) {
     (group.to_owned(), plural.to_owned())
 }
 
-async fn of_policy(registry: &Registry, write: &Write<'_>) -> FieldErrors {
+async fn authorize_policy(registry: &Registry, write: &WriteRequest<'_>) -> FieldErrors {
     let Some(kind) = write.new.pointer("/spec/paramKind").filter(|_| write.changes("/spec/paramKind")) else {
         return FieldErrors::new();
     };
-    let (group, plural) = resource(registry, Some(kind));
+    let (group, plural) = param_resource(registry, Some(kind));
     // Every object of every namespace.
     let target = Target::Resource {
         group: &group,
@@ -58,19 +61,23 @@ async fn of_policy(registry: &Registry, write: &Write<'_>) -> FieldErrors {
         namespace: Some("*"),
         name: Some("*"),
     };
-    if write.may(registry, "get", target).await {
+    if write.is_authorized(registry, "get", target).await {
         return FieldErrors::new();
     }
-    let why = format!(
+    let detail = format!(
         "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
         write.user.name,
         text(kind, "kind"),
         text(kind, "apiVersion")
     );
-    vec![FieldError::forbidden("spec.paramKind", why)]
+    vec![FieldError::forbidden("spec.paramKind", detail)]
 }
 
-async fn of_binding(registry: &Registry, write: &Write<'_>, policies: &str) -> Result<FieldErrors, Status> {
+async fn authorize_binding(
+    registry: &Registry,
+    write: &WriteRequest<'_>,
+    policies: &str,
+) -> Result<FieldErrors, Status> {
     let is_new = write.changes("/spec/paramRef") || write.changes("/spec/policyName");
     let Some(reference) = write.new.pointer("/spec/paramRef").filter(|_| is_new) else {
         return Ok(FieldErrors::new());
@@ -79,17 +86,17 @@ async fn of_binding(registry: &Registry, write: &Write<'_>, policies: &str) -> R
     let policy =
         registry.lister().lookup(GROUP, policies, "", policy).await?.and_then(|policy| policy.value());
     let (group, plural) =
-        resource(registry, policy.as_ref().and_then(|policy| policy.pointer("/spec/paramKind")));
+        param_resource(registry, policy.as_ref().and_then(|policy| policy.pointer("/spec/paramKind")));
     let given = |name: &str| Some(text(reference, name)).filter(|text| !text.is_empty());
     let (namespace, name) = (given("namespace"), given("name"));
     let verb = if name.is_some() { "get" } else { "list" };
     let target = Target::Resource { group: &group, plural: &plural, subresource: None, namespace, name };
-    if write.may(registry, verb, target).await {
+    if write.is_authorized(registry, verb, target).await {
         return Ok(FieldErrors::new());
     }
-    let why = format!(
+    let detail = format!(
         "user {} does not have \"{verb}\" permission on the object referenced by paramRef",
         write.user.name
     );
-    Ok(vec![FieldError::forbidden("spec.paramRef", why)])
+    Ok(vec![FieldError::forbidden("spec.paramRef", detail)])
 }

@@ -21,7 +21,7 @@ const STATIC_BAND_MAX: usize = 256;
 /// At least so many are.
 const STATIC_BAND_MIN: usize = 16;
 /// The ports that dry runs get come after this one.
-const DRY_PORT: i64 = 32_768;
+const DRY_RUN_PORT_BASE: i64 = 32_768;
 const FULL: &str = "range is full";
 
 /// The numbers below which dynamic allocation goes last: `min(max(16, n/16), 256)`, none in
@@ -50,10 +50,10 @@ impl Allocators {
             taken: Allocation::default(),
             freed: Allocation::default(),
         };
-        let mut wishes = Wishes { reservation, dry_run, ports: BTreeSet::new() };
-        wishes.grant(new, stored).map_err(|refusal| refusal.into_status(meta::name(new)))?;
-        let (held, kept) = (self.numbers_of(stored), self.numbers_of(new));
-        let mut reservation = wishes.reservation;
+        let mut pass = AllocationPass { reservation, dry_run, dry_run_ports: BTreeSet::new() };
+        pass.allocate(new, stored).map_err(|error| error.into_status(meta::name(new)))?;
+        let (held, kept) = (self.allocation_of(stored), self.allocation_of(new));
+        let mut reservation = pass.reservation;
         reservation.freed = Allocation {
             addresses: held.addresses.difference(&kept.addresses).copied().collect(),
             ports: held.ports.difference(&kept.ports).copied().collect(),
@@ -68,16 +68,16 @@ impl Allocators {
         taken.addresses.take(0);
         taken.addresses.take(len - 1);
         let band = static_band(len);
-        let at = taken.addresses.take_any(band, rand::random_range(band..len.max(band + 1)))?;
-        Some(Ipv4Addr::from(u32::from(self.0.cidr.network()) + u32::try_from(at).ok()?))
+        let index = taken.addresses.take_any(band, rand::random_range(band..len.max(band + 1)))?;
+        Some(Ipv4Addr::from(u32::from(self.0.cidr.network()) + u32::try_from(index).ok()?))
     }
 
     fn any_port(&self) -> Option<u16> {
         let mut taken = self.0.taken.lock();
         let len = taken.ports.len();
         let band = static_band(len);
-        let at = taken.ports.take_any(band, rand::random_range(band..len.max(band + 1)))?;
-        Some(self.0.ports.start() + u16::try_from(at).ok()?)
+        let index = taken.ports.take_any(band, rand::random_range(band..len.max(band + 1)))?;
+        Some(self.0.ports.start() + u16::try_from(index).ok()?)
     }
 }
 
@@ -93,41 +93,41 @@ enum PortError {
 }
 
 /// Why a Service does not get what it asks for.
-enum Refusal {
+enum AllocationError {
     Field(FieldError),
-    Server(String),
+    Internal(String),
     /// What kube-apiserver answers without a reason.
-    Plain(String),
+    WithoutReason(String),
 }
 
-impl Refusal {
+impl AllocationError {
     fn into_status(self, name: &str) -> Status {
         match self {
             Self::Field(error) => Status::invalid("", "Service", name, vec![error]),
-            Self::Server(why) => Status::internal(why),
-            Self::Plain(why) => failure::without_reason(why),
+            Self::Internal(reason) => Status::internal(reason),
+            Self::WithoutReason(reason) => failure::without_reason(reason),
         }
     }
 }
 
 /// One walk over the wishes of a Service.
-struct Wishes {
+struct AllocationPass {
     reservation: Reservation,
     dry_run: bool,
     /// The ports that a dry run gave.
-    ports: BTreeSet<i64>,
+    dry_run_ports: BTreeSet<i64>,
 }
 
-impl Wishes {
-    fn grant(&mut self, new: &mut Value, old: &Value) -> Result<(), Refusal> {
+impl AllocationPass {
+    fn allocate(&mut self, new: &mut Value, old: &Value) -> Result<(), AllocationError> {
         let old = old.get("spec").unwrap_or(&Value::Null);
         let Some(spec) = new.get_mut("spec") else { return Ok(()) };
         let had_address = !old.is_null() && text(old, "type") != "ExternalName";
         if !had_address && text(spec, "type") != "ExternalName" {
-            self.address(spec)?;
+            self.allocate_cluster_ip(spec)?;
         }
         if matches!(text(spec, "type"), "LoadBalancer" | "NodePort") {
-            if old.is_null() { self.new_ports(spec)? } else { self.changed_ports(spec, old)? }
+            if old.is_null() { self.init_node_ports(spec)? } else { self.update_node_ports(spec, old)? }
         }
         if needs_health_check(spec) && !needs_health_check(old) {
             self.health_check_port(spec)?;
@@ -135,16 +135,16 @@ impl Wishes {
         Ok(())
     }
 
-    fn address(&mut self, spec: &mut Value) -> Result<(), Refusal> {
+    fn allocate_cluster_ip(&mut self, spec: &mut Value) -> Result<(), AllocationError> {
         let range = self.reservation.allocators.0.cidr;
-        let wish = text(spec, "clusterIP").to_owned();
-        if wish.is_empty() {
+        let requested = text(spec, "clusterIP").to_owned();
+        if requested.is_empty() {
             let address = if self.dry_run {
                 range.network()
             } else {
                 let address = self.reservation.allocators.any_address();
-                let why = || Refusal::Server(format!("failed to allocate a serviceIP: {FULL}"));
-                let address = address.ok_or_else(why)?;
+                let reason = || AllocationError::Internal(format!("failed to allocate a serviceIP: {FULL}"));
+                let address = address.ok_or_else(reason)?;
                 self.reservation.taken.addresses.insert(address);
                 address
             };
@@ -152,107 +152,113 @@ impl Wishes {
             set(spec, "clusterIPs", json!([address.to_string()]));
             return Ok(());
         }
-        let Ok(address) = wish.parse::<Ipv4Addr>() else { return Ok(()) };
+        let Ok(address) = requested.parse::<Ipv4Addr>() else { return Ok(()) };
         let allocators = &self.reservation.allocators;
-        let why = match allocators.address_index(address) {
+        let reason = match allocators.address_index(address) {
             None if self.dry_run => format!(
-                "the provided IP ({wish}) is not in the valid range. The range of valid IPs is {range}"
+                "the provided IP ({requested}) is not in the valid range. The range of valid IPs is {range}"
             ),
             None => "the provided network does not match the current range".to_owned(),
             Some(_) if self.dry_run => return Ok(()),
-            Some(at) if allocators.0.taken.lock().addresses.take(at) => {
+            Some(index) if allocators.0.taken.lock().addresses.take(index) => {
                 self.reservation.taken.addresses.insert(address);
                 return Ok(());
             }
             Some(_) => "provided IP is already allocated".to_owned(),
         };
-        let why = format!("failed to allocate IP {wish}: {why}");
-        Err(Refusal::Field(FieldError::invalid("spec.clusterIPs", json!([wish]), why)))
+        let reason = format!("failed to allocate IP {requested}: {reason}");
+        Err(AllocationError::Field(FieldError::invalid("spec.clusterIPs", json!([requested]), reason)))
     }
 
     /// One port number has one node port, whatever protocols it is for.
-    fn new_ports(&mut self, spec: &mut Value) -> Result<(), Refusal> {
-        let are_wanted = gets_node_ports(spec);
+    fn init_node_ports(&mut self, spec: &mut Value) -> Result<(), AllocationError> {
+        let auto_allocates = gets_node_ports(spec);
         let Some(ports) = spec.get_mut("ports").and_then(Value::as_array_mut) else { return Ok(()) };
-        let mut asked: HashMap<i64, i64> = HashMap::new();
+        let mut explicit: HashMap<i64, i64> = HashMap::new();
         for port in ports.iter().filter(|port| int(port, "nodePort") != 0) {
-            asked.entry(int(port, "port")).or_insert(int(port, "nodePort"));
+            explicit.entry(int(port, "port")).or_insert(int(port, "nodePort"));
         }
-        let mut given: HashMap<i64, i64> = HashMap::new();
-        for (at, port) in ports.iter_mut().enumerate() {
-            let (number, wish) = (int(port, "port"), int(port, "nodePort"));
-            let node_port = match given.get(&number) {
-                _ if wish == 0 && !are_wanted => continue,
-                Some(shared) if wish == 0 || wish == *shared => *shared,
-                Some(_) => self.wished_port(wish, at)?,
-                None => match asked.get(&number) {
-                    Some(wish) => self.wished_port(*wish, at)?,
-                    None => self.free_port()?,
+        let mut assigned: HashMap<i64, i64> = HashMap::new();
+        for (index, port) in ports.iter_mut().enumerate() {
+            let (number, requested) = (int(port, "port"), int(port, "nodePort"));
+            let node_port = match assigned.get(&number) {
+                _ if requested == 0 && !auto_allocates => continue,
+                Some(shared) if requested == 0 || requested == *shared => *shared,
+                Some(_) => self.requested_port(requested, index)?,
+                None => match explicit.get(&number) {
+                    Some(requested) => self.requested_port(*requested, index)?,
+                    None => self.dynamic_port()?,
                 },
             };
-            given.entry(number).or_insert(node_port);
+            assigned.entry(number).or_insert(node_port);
             set(port, "nodePort", json!(node_port));
         }
         Ok(())
     }
 
-    fn changed_ports(&mut self, spec: &mut Value, old: &Value) -> Result<(), Refusal> {
-        let are_wanted = gets_node_ports(spec);
+    fn update_node_ports(&mut self, spec: &mut Value, old: &Value) -> Result<(), AllocationError> {
+        let auto_allocates = gets_node_ports(spec);
         let mut held: HashSet<i64> = node_ports(old).into_iter().map(i64::from).collect();
         let mut seen: HashSet<(String, i64)> = HashSet::new();
         let ports = spec.get_mut("ports").and_then(Value::as_array_mut);
-        for (at, port) in ports.into_iter().flatten().enumerate() {
+        for (index, port) in ports.into_iter().flatten().enumerate() {
             let node_port = match int(port, "nodePort") {
-                0 if !are_wanted => continue,
-                0 => self.free_port()?,
-                wish if held.contains(&wish) => wish,
-                wish => self.wished_port(wish, at)?,
+                0 if !auto_allocates => continue,
+                0 => self.dynamic_port()?,
+                requested if held.contains(&requested) => requested,
+                requested => self.requested_port(requested, index)?,
             };
             held.insert(node_port);
             set(port, "nodePort", json!(node_port));
             let both = (text(port, "protocol").to_owned(), node_port);
             if seen.contains(&both) {
-                return Err(Refusal::Plain(format!("duplicate nodePort: {{{} {}}}", both.0, both.1)));
+                return Err(AllocationError::WithoutReason(format!(
+                    "duplicate nodePort: {{{} {}}}",
+                    both.0, both.1
+                )));
             }
             seen.insert(both);
         }
         Ok(())
     }
 
-    fn health_check_port(&mut self, spec: &mut Value) -> Result<(), Refusal> {
+    fn health_check_port(&mut self, spec: &mut Value) -> Result<(), AllocationError> {
         let port = match int(spec, "healthCheckNodePort") {
             0 => {
                 let port = self.any_port();
-                port.map_err(|why| format!("failed to allocate a HealthCheck NodePort 0: {why}"))
+                port.map_err(|reason| format!("failed to allocate a HealthCheck NodePort 0: {reason}"))
             }
-            wish => {
-                let taken = self.take_port(wish).map(|()| wish);
-                taken
-                    .map_err(|why| format!("failed to allocate requested HealthCheck NodePort {wish}: {why}"))
+            requested => {
+                let taken = self.take_port(requested).map(|()| requested);
+                taken.map_err(|reason| {
+                    format!("failed to allocate requested HealthCheck NodePort {requested}: {reason}")
+                })
             }
         };
-        set(spec, "healthCheckNodePort", json!(port.map_err(Refusal::Server)?));
+        set(spec, "healthCheckNodePort", json!(port.map_err(AllocationError::Internal)?));
         Ok(())
     }
 
-    fn free_port(&mut self) -> Result<i64, Refusal> {
-        self.any_port().map_err(|why| Refusal::Server(format!("failed to allocate a nodePort: {why}")))
+    fn dynamic_port(&mut self) -> Result<i64, AllocationError> {
+        self.any_port()
+            .map_err(|reason| AllocationError::Internal(format!("failed to allocate a nodePort: {reason}")))
     }
 
     /// The node port that the port at `at` asks for.
-    fn wished_port(&mut self, wish: i64, at: usize) -> Result<i64, Refusal> {
+    fn requested_port(&mut self, requested: i64, index: usize) -> Result<i64, AllocationError> {
         let spec = FieldPath::new("spec");
         let ports = spec.child("ports");
-        let refused =
-            |why: PortError| FieldError::invalid(ports.index(at).child("nodePort"), wish, why.to_string());
-        self.take_port(wish).map_err(|why| Refusal::Field(refused(why)))?;
-        Ok(wish)
+        let refused = |reason: PortError| {
+            FieldError::invalid(ports.index(index).child("nodePort"), requested, reason.to_string())
+        };
+        self.take_port(requested).map_err(|reason| AllocationError::Field(refused(reason)))?;
+        Ok(requested)
     }
 
     fn any_port(&mut self) -> Result<i64, PortError> {
         if self.dry_run {
-            let port = self.ports.last().copied().unwrap_or(DRY_PORT) + 1;
-            self.ports.insert(port);
+            let port = self.dry_run_ports.last().copied().unwrap_or(DRY_RUN_PORT_BASE) + 1;
+            self.dry_run_ports.insert(port);
             return Ok(port);
         }
         let port = self.reservation.allocators.any_port().ok_or(PortError::Full)?;
@@ -260,21 +266,21 @@ impl Wishes {
         Ok(port.into())
     }
 
-    fn take_port(&mut self, wish: i64) -> Result<(), PortError> {
+    fn take_port(&mut self, requested: i64) -> Result<(), PortError> {
         let Allocators(shared) = &self.reservation.allocators;
-        let port = u16::try_from(wish).unwrap_or_default();
-        let at = self.reservation.allocators.port_index(port);
+        let port = u16::try_from(requested).unwrap_or_default();
+        let index = self.reservation.allocators.port_index(port);
         if self.dry_run {
-            let is_taken = at.is_some_and(|at| shared.taken.lock().ports.is_taken(at));
-            if is_taken || self.ports.contains(&wish) {
+            let is_taken = index.is_some_and(|index| shared.taken.lock().ports.is_taken(index));
+            if is_taken || self.dry_run_ports.contains(&requested) {
                 return Err(PortError::Taken);
             }
-            self.ports.insert(wish);
+            self.dry_run_ports.insert(requested);
             return Ok(());
         }
         let (first, last) = (*shared.ports.start(), *shared.ports.end());
-        let at = at.ok_or(PortError::OutOfRange { first, last })?;
-        if !shared.taken.lock().ports.take(at) {
+        let index = index.ok_or(PortError::OutOfRange { first, last })?;
+        if !shared.taken.lock().ports.take(index) {
             return Err(PortError::Taken);
         }
         self.reservation.taken.ports.insert(port);

@@ -38,16 +38,16 @@ fn claims_go_with_the_write() {
     let mut new = service(spec);
     let reserved = all.reserve(&mut new, None, false).unwrap();
     let mut transaction = Transaction::default();
-    reserved.extend(&mut transaction, &Bytes::from("owner"));
+    reserved.add_to(&mut transaction, &Bytes::from("owner"));
     assert_eq!((transaction.compare.len(), transaction.success.len()), (2, 2));
     reserved.commit();
-    let claims: Vec<Bytes> = all.numbers_of(&new).claims().collect();
+    let claims: Vec<Bytes> = all.allocation_of(&new).claims().collect();
     assert_eq!(claims, ["/coracle/claims/address/10.0.0.9", "/coracle/claims/port/30001"]);
     for claim in &claims {
-        all.release(&Allocation::of_claim(claim));
+        all.release(&Allocation::from_claim_key(claim));
     }
     assert!(all.reserve(&mut new, None, false).is_ok(), "another master's deletion frees it here");
-    assert_eq!(Allocation::of_claim(b"/coracle/claims/port/x"), Allocation::default());
+    assert_eq!(Allocation::from_claim_key(b"/coracle/claims/port/x"), Allocation::default());
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn an_update_keeps_what_it_has_and_frees_what_it_gives_up() {
 fn a_name_gives_its_address_up() {
     let old = service(json!({"type": "ClusterIP", "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"]}));
     let all = allocators();
-    all.adopt(&all.numbers_of(&old));
+    all.mark_allocated(&all.allocation_of(&old));
     all.reserve(&mut service(json!({"type": "ExternalName"})), Some(&old), false).unwrap().commit();
     let mut next = service(json!({"clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"]}));
     assert!(all.reserve(&mut next, None, false).is_ok());

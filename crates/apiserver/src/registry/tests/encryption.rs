@@ -145,7 +145,7 @@ async fn a_key_service_guards_the_keys() {
     for (registry, at, changes) in [(&first, now, false), (&second, now, false), (&first, later, true)] {
         assert_eq!(registry.refresh_keys(at).await, changes);
     }
-    first.seal_anew().await;
+    first.reencrypt_all().await;
     let after = stored(&kv).await;
     assert!(id(&after) != 0 && id(&after) != id(&before));
     assert_eq!(get(&second, &format!("{uri}/s")).await.unwrap()["data"]["k"], "dg==");

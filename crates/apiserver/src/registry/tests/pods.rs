@@ -59,7 +59,7 @@ async fn a_node_reads_what_its_pods_refer_to() {
     let spec = json!({"nodeName": "n", "containers": [{"name": "c", "image": "i:1"}], "volumes": [
         {"name": "own", "ephemeral": ephemeral}, {"name": "s", "secret": {"secretName": "t"}}]});
     send(&registry, Method::POST, PODS, json!({"metadata": {"name": "q"}, "spec": spec})).await.unwrap();
-    registry.lister().everything("", "pods").await.unwrap();
+    registry.lister().list("", "pods").await.unwrap();
     let relations = NodeRelations::new(registry.0.storage.caches.clone());
     for (plural, name, want) in [
         ("persistentvolumeclaims", "q-own", true),
@@ -70,6 +70,6 @@ async fn a_node_reads_what_its_pods_refer_to() {
         ("pods", "q", true),
         ("pods", "p", false),
     ] {
-        assert_eq!(relations.has("n", "ns", plural, name), want, "{plural} {name}");
+        assert_eq!(relations.is_related("n", "ns", plural, name), want, "{plural} {name}");
     }
 }

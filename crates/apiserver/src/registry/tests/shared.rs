@@ -24,7 +24,7 @@ impl SharedStore {
     }
 
     /// Somebody else writes; answers the revision.
-    async fn stranger_writes(&self) -> i64 {
+    async fn write_foreign_key(&self) -> i64 {
         let put = Op::Put(PutRequest::new("/somebody/else", "v"));
         self.inner.txn(TxnRequest { success: vec![put], ..TxnRequest::default() }).await.unwrap().revision
     }
@@ -111,12 +111,12 @@ async fn newest_is_newest_whoever_wrote_last() {
         let store = SharedStore::open(tracking).await;
         let (registry, _shutdown) = registry_over(store.clone()).await;
         send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
-        let theirs = store.stranger_writes().await;
+        let theirs = store.write_foreign_key().await;
 
         let list = get(&registry, MAPS).await.unwrap();
         assert_eq!(names(&list), ["a"], "{tracking:?}");
         assert!(version_of(&list) >= theirs, "{tracking:?}");
-        let theirs = store.stranger_writes().await;
+        let theirs = store.write_foreign_key().await;
         let list = get(&registry, &format!("{MAPS}?resourceVersion={theirs}")).await.unwrap();
         assert!(version_of(&list) >= theirs, "{tracking:?}");
         get(&registry, &format!("{MAPS}/a?resourceVersion={theirs}")).await.unwrap();
@@ -126,9 +126,9 @@ async fn newest_is_newest_whoever_wrote_last() {
         let future = get(&registry, &format!("{MAPS}?resourceVersion={}", theirs + 100)).await.unwrap_err();
         assert_eq!(future.code, 504, "{tracking:?}");
 
-        let theirs = store.stranger_writes().await;
+        let theirs = store.write_foreign_key().await;
         let mut after = watch(&registry, &format!("{MAPS}?watch=true&resourceVersion={theirs}")).await;
-        store.stranger_writes().await;
+        store.write_foreign_key().await;
         let mut all = watch(&registry, &format!("{MAPS}?watch=true")).await;
         send(&registry, Method::POST, MAPS, map("b", "1")).await.unwrap();
         for (frames, expected) in [(&mut after, &["b"][..]), (&mut all, &["a", "b"][..])] {

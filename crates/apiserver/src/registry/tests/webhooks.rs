@@ -50,8 +50,8 @@ async fn webhooks_change_and_refuse_what_is_written() {
     let made = send(&registry, Method::POST, MAPS, map("a", "good")).await.unwrap();
     assert_eq!(made["metadata"]["labels"], json!({"v": "good", "seen": "tester"}));
     let refused = send(&registry, Method::POST, MAPS, map("b", "bad")).await.unwrap_err();
-    let told = "admission webhook \"a.example.com\" denied the request: no bad ones";
-    assert_eq!((refused.code, refused.reason.as_str(), refused.message.as_str()), (409, "Conflict", told));
+    let echoed = "admission webhook \"a.example.com\" denied the request: no bad ones";
+    assert_eq!((refused.code, refused.reason.as_str(), refused.message.as_str()), (409, "Conflict", echoed));
     send(&registry, Method::DELETE, &format!("{MUTATING}/w"), Value::Null).await.unwrap();
 
     let excepted = json!({"matchConditions": [{"name": "c", "expression": "object == null || object.metadata.name != 'free'"}]});
@@ -73,21 +73,22 @@ async fn a_webhook_that_is_not_there_fails_as_it_is_told() {
         let outcome = send(&registry, Method::POST, MAPS, map(&policy.to_lowercase(), "x")).await;
         assert_eq!(outcome.as_ref().err().map(|status| status.code), code, "{outcome:?}");
         if let Err(status) = outcome {
-            let told = "Internal error occurred: failed calling webhook \"a.example.com\": failed to call webhook: \
+            let echoed = "Internal error occurred: failed calling webhook \"a.example.com\": failed to call webhook: \
                         Post \"https://127.0.0.1:1/?timeout=5s\": dial tcp 127.0.0.1:1: ";
-            assert!(status.message.starts_with(told), "{}", status.message);
+            assert!(status.message.starts_with(echoed), "{}", status.message);
         }
         send(&registry, Method::DELETE, &format!("{VALIDATING}/w"), Value::Null).await.unwrap();
     }
 }
 
 /// Refuses everything, and says what it was told of the request.
-fn repeat(_: &str, _: &str, review: &Value) -> Value {
+fn echo_request(_: &str, _: &str, review: &Value) -> Value {
     let request = &review["request"];
     let managers = request["object"]["metadata"]["managedFields"].as_array().map(Vec::len);
-    let told = json!({"name": request["name"], "kind": request["kind"]["kind"], "options": request["options"],
+    let echoed = json!({"name": request["name"], "kind": request["kind"]["kind"], "options": request["options"],
         "managers": managers, "old": request["oldObject"]["metadata"]["resourceVersion"].is_string()});
-    let response = json!({"uid": request["uid"], "allowed": false, "status": {"message": told.to_string()}});
+    let response =
+        json!({"uid": request["uid"], "allowed": false, "status": {"message": echoed.to_string()}});
     json!({"kind": "AdmissionReview", "apiVersion": review["apiVersion"], "response": response})
 }
 
@@ -95,7 +96,7 @@ fn repeat(_: &str, _: &str, review: &Value) -> Value {
 async fn webhooks_are_told_what_was_asked() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, MAPS, map("kept", "x")).await.unwrap();
-    let (url, ca_pem) = crate::testing::serve(repeat).await;
+    let (url, ca_pem) = crate::testing::serve(echo_request).await;
     let client = json!({"url": url, "caBundle": STANDARD.encode(ca_pem)});
     let rules =
         json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]);
@@ -109,13 +110,13 @@ async fn webhooks_are_told_what_was_asked() {
     };
     let nameless = json!({"metadata": {"generateName": "g-"}});
     let kept = format!("{MAPS}/kept");
-    let told = |name: Value, options: Value, managers: Value, old: bool| json!({"name": name, "kind": "ConfigMap", "options": options, "managers": managers, "old": old});
+    let echoed = |name: Value, options: Value, managers: Value, old: bool| json!({"name": name, "kind": "ConfigMap", "options": options, "managers": managers, "old": old});
     let rows = [
         (
             Method::POST,
             format!("{MAPS}?fieldManager=me&dryRun=All"),
             map("a", "x"),
-            told(
+            echoed(
                 json!("a"),
                 options("CreateOptions", json!({"fieldManager": "me", "dryRun": ["All"]})),
                 json!(1),
@@ -126,13 +127,13 @@ async fn webhooks_are_told_what_was_asked() {
             Method::POST,
             MAPS.to_owned(),
             nameless,
-            told(Value::Null, options("CreateOptions", json!({})), json!(1), false),
+            echoed(Value::Null, options("CreateOptions", json!({})), json!(1), false),
         ),
         (
             Method::PATCH,
             format!("{kept}?fieldValidation=Strict"),
             json!({"data": {"a": "b"}}),
-            told(
+            echoed(
                 json!("kept"),
                 options("UpdateOptions", json!({"fieldValidation": "Strict"})),
                 json!(1),
@@ -143,7 +144,7 @@ async fn webhooks_are_told_what_was_asked() {
             Method::DELETE,
             format!("{kept}?propagationPolicy=Foreground"),
             Value::Null,
-            told(
+            echoed(
                 json!("kept"),
                 options("DeleteOptions", json!({"propagationPolicy": "Foreground"})),
                 Value::Null,
@@ -154,7 +155,7 @@ async fn webhooks_are_told_what_was_asked() {
             Method::DELETE,
             MAPS.to_owned(),
             Value::Null,
-            told(Value::Null, options("DeleteOptions", json!({})), Value::Null, true),
+            echoed(Value::Null, options("DeleteOptions", json!({})), Value::Null, true),
         ),
     ];
     let said = |status: Status| -> Value {
@@ -172,10 +173,10 @@ async fn webhooks_are_told_what_was_asked() {
 }
 
 /// Refuses everything, and repeats the metadata of the object.
-fn recite(_: &str, _: &str, review: &Value) -> Value {
+fn echo_metadata(_: &str, _: &str, review: &Value) -> Value {
     let request = &review["request"];
-    let told = request["object"]["metadata"].to_string();
-    let response = json!({"uid": request["uid"], "allowed": false, "status": {"message": told}});
+    let echoed = request["object"]["metadata"].to_string();
+    let response = json!({"uid": request["uid"], "allowed": false, "status": {"message": echoed}});
     json!({"kind": "AdmissionReview", "apiVersion": review["apiVersion"], "response": response})
 }
 
@@ -183,7 +184,7 @@ fn recite(_: &str, _: &str, review: &Value) -> Value {
 async fn who_may_change_an_update_sees_it_as_it_was_sent() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
-    let (url, ca_pem) = crate::testing::serve(recite).await;
+    let (url, ca_pem) = crate::testing::serve(echo_metadata).await;
     let client = json!({"url": url, "caBundle": STANDARD.encode(ca_pem)});
     for (uri, kind, is_whole) in [
         (MUTATING, "MutatingWebhookConfiguration", false),
@@ -191,8 +192,8 @@ async fn who_may_change_an_update_sees_it_as_it_was_sent() {
     ] {
         send(&registry, Method::POST, uri, configuration(kind, &client, json!({}))).await.unwrap();
         let refused = send(&registry, Method::PUT, &format!("{MAPS}/a"), map("a", "2")).await.unwrap_err();
-        let (_, told) = refused.message.split_once("denied the request: ").unwrap();
-        let metadata: Value = serde_json::from_str(told).unwrap();
+        let (_, echoed) = refused.message.split_once("denied the request: ").unwrap();
+        let metadata: Value = serde_json::from_str(echoed).unwrap();
         assert_eq!(metadata["labels"], json!({"v": "2"}));
         for name in ["uid", "creationTimestamp"] {
             assert_eq!(metadata[name].is_string(), is_whole, "{kind}: {metadata}");
@@ -202,10 +203,10 @@ async fn who_may_change_an_update_sees_it_as_it_was_sent() {
 }
 
 /// Refuses everything, and tells in which version it saw the object and what was there.
-fn spell(_: &str, _: &str, review: &Value) -> Value {
+fn echo_versions(_: &str, _: &str, review: &Value) -> Value {
     let request = &review["request"];
-    let told = json!([request["object"]["apiVersion"], request["oldObject"]["apiVersion"]]).to_string();
-    let response = json!({"uid": request["uid"], "allowed": false, "status": {"message": told}});
+    let echoed = json!([request["object"]["apiVersion"], request["oldObject"]["apiVersion"]]).to_string();
+    let response = json!({"uid": request["uid"], "allowed": false, "status": {"message": echoed}});
     json!({"kind": "AdmissionReview", "apiVersion": review["apiVersion"], "response": response})
 }
 
@@ -225,7 +226,7 @@ async fn webhooks_see_custom_objects_in_the_version_of_their_rules() {
     let lamp = |name: &str| json!({"apiVersion": "gold.test/v1", "kind": "Lamp", "metadata": {"name": name}});
     send(&registry, Method::POST, lamps, lamp("desk")).await.unwrap();
 
-    let (url, ca_pem) = crate::testing::serve(spell).await;
+    let (url, ca_pem) = crate::testing::serve(echo_versions).await;
     let client = json!({"url": url, "caBundle": STANDARD.encode(ca_pem)});
     let rules = json!([{"operations": ["*"], "apiGroups": ["gold.test"], "apiVersions": ["v2"],
         "resources": ["lamps"]}]);
@@ -248,7 +249,7 @@ async fn webhooks_see_custom_objects_in_the_version_of_their_rules() {
 }
 
 /// Lets ann hand out any rights.
-fn may(_: &str, _: &str, review: &Value) -> Value {
+fn allow_escalate(_: &str, _: &str, review: &Value) -> Value {
     let spec = &review["spec"];
     let is_granted = spec["user"] == "ann" && spec["resourceAttributes"]["verb"] == "escalate";
     json!({"status": {"allowed": is_granted}})
@@ -259,7 +260,7 @@ async fn registry_with_reviewer(answer: fn(&str, &str, &Value) -> Value) -> (Reg
     let (url, ca_pem) = crate::testing::serve(answer).await;
     let cluster = json!({"server": url, "certificate-authority-data": STANDARD.encode(ca_pem)});
     let kubeconfig = json!({"clusters": [{"name": "c", "cluster": cluster}]});
-    let webhook = Remote::of_kubeconfig(&kubeconfig.to_string(), Path::new("/")).unwrap();
+    let webhook = ReviewWebhook::from_kubeconfig(&kubeconfig.to_string(), Path::new("/")).unwrap();
     let config = Config { authorization_webhook: Some(webhook), ..Config::default() };
     let registry = Registry::new(Embedded::open(EmbeddedConfig::default()).await.unwrap(), config);
     let shutdown = CancellationToken::new();
@@ -269,7 +270,7 @@ async fn registry_with_reviewer(answer: fn(&str, &str, &Value) -> Value) -> (Reg
 
 #[tokio::test]
 async fn rights_beside_the_request_may_be_a_webhooks_too() {
-    let (registry, shutdown) = registry_with_reviewer(may).await;
+    let (registry, shutdown) = registry_with_reviewer(allow_escalate).await;
     let role = json!({"metadata": {"name": "r"}, "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}]});
     for (user, code) in [("eve", Some(403)), ("ann", None)] {
         let mut call = call(Method::POST, "/apis/rbac.authorization.k8s.io/v1/clusterroles", &role);
@@ -281,14 +282,14 @@ async fn rights_beside_the_request_may_be_a_webhooks_too() {
 }
 
 /// Lets everybody sail.
-fn sail(_: &str, _: &str, review: &Value) -> Value {
+fn allow_sail(_: &str, _: &str, review: &Value) -> Value {
     let is_granted = review["spec"]["resourceAttributes"]["verb"] == "sail";
     json!({"status": {"allowed": is_granted, "reason": "the harbour master says so"}})
 }
 
 #[tokio::test]
 async fn expressions_ask_the_webhook_for_rights_too() {
-    let (registry, shutdown) = registry_with_reviewer(sail).await;
+    let (registry, shutdown) = registry_with_reviewer(allow_sail).await;
     send(&registry, Method::POST, "/api/v1/namespaces", json!({"metadata": {"name": "ns"}})).await.unwrap();
     let group = "/apis/admissionregistration.k8s.io/v1";
     let bindings = format!("{group}/validatingadmissionpolicybindings");
@@ -313,12 +314,12 @@ async fn expressions_ask_the_webhook_for_rights_too() {
         send(&registry, Method::POST, &bindings, binding).await.unwrap();
         let mut call = call(Method::POST, MAPS, &map(&name, "x"));
         call.user = UserInfo::new("ann", ["weavers"]);
-        let told = registry.handle(&call).await.err().map(|status| status.message);
-        let is_told = match (&told, refusal) {
-            (Some(told), Some(refusal)) => told.contains(refusal),
-            (told, refusal) => told.is_none() && refusal.is_none(),
+        let echoed = registry.handle(&call).await.err().map(|status| status.message);
+        let is_told = match (&echoed, refusal) {
+            (Some(echoed), Some(refusal)) => echoed.contains(refusal),
+            (echoed, refusal) => echoed.is_none() && refusal.is_none(),
         };
-        assert!(is_told, "{expression}: {told:?}");
+        assert!(is_told, "{expression}: {echoed:?}");
         send(&registry, Method::DELETE, &format!("{bindings}/b"), Value::Null).await.unwrap();
     }
     shutdown.cancel();
@@ -331,8 +332,8 @@ async fn refusals_name_what_has_no_name_yet() {
         let spec = json!({"serviceAccountName": "nobody", "containers": [{"name": "c", "image": "i"}]});
         let pod = json!({"metadata": metadata, "spec": spec});
         let refused = send(&registry, Method::POST, "/api/v1/namespaces/ns/pods", pod).await.unwrap_err();
-        let told = format!("pods {want:?} is forbidden: error looking up service account ns/nobody: ");
-        assert!(refused.message.starts_with(&told), "{}", refused.message);
+        let echoed = format!("pods {want:?} is forbidden: error looking up service account ns/nobody: ");
+        assert!(refused.message.starts_with(&echoed), "{}", refused.message);
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn service(service_cidr: Ipv4Net) -> RequiredObject {
             "ports": [{ "name": "https", "protocol": "TCP", "port": 443, "targetPort": FABRIC_PORT }],
         },
     });
-    RequiredObject::once("", "services", service)
+    RequiredObject::create_only("", "services", service)
 }
 
 /// Endpoints and EndpointSlice.
@@ -72,35 +72,38 @@ pub(super) fn endpoints(masters: &Masters) -> [RequiredObject; 2] {
         "ports": ports,
     });
     [
-        RequiredObject { renew: follow_subsets, ..RequiredObject::once("", "endpoints", endpoints) },
         RequiredObject {
-            renew: follow_addresses,
-            ..RequiredObject::once("discovery.k8s.io", "endpointslices", slice)
+            reconcile: reconcile_endpoints,
+            ..RequiredObject::create_only("", "endpoints", endpoints)
+        },
+        RequiredObject {
+            reconcile: reconcile_slice,
+            ..RequiredObject::create_only("discovery.k8s.io", "endpointslices", slice)
         },
     ]
 }
 
-fn follow_subsets(stored: &Value, wanted: &Value) -> Option<Value> {
-    follow(stored, wanted, &["subsets"])
+fn reconcile_endpoints(stored: &Value, desired: &Value) -> Option<Value> {
+    reconcile_fields(stored, desired, &["subsets"])
 }
 
-fn follow_addresses(stored: &Value, wanted: &Value) -> Option<Value> {
-    follow(stored, wanted, &["endpoints", "ports"])
+fn reconcile_slice(stored: &Value, desired: &Value) -> Option<Value> {
+    reconcile_fields(stored, desired, &["endpoints", "ports"])
 }
 
 /// The stored object with these fields as wanted, and the labels and annotations by which others find it or leave
 /// it alone; those of users stay. `None` where it has them all.
-fn follow(stored: &Value, wanted: &Value, fields: &[&str]) -> Option<Value> {
-    let mut renewed = stored.clone();
+fn reconcile_fields(stored: &Value, desired: &Value, fields: &[&str]) -> Option<Value> {
+    let mut updated = stored.clone();
     for field in fields {
-        renewed[*field] = wanted[*field].clone();
+        updated[*field] = desired[*field].clone();
     }
     for field in ["labels", "annotations"] {
-        for (name, value) in wanted["metadata"][field].as_object().into_iter().flatten() {
-            renewed["metadata"][field][name] = value.clone();
+        for (name, value) in desired["metadata"][field].as_object().into_iter().flatten() {
+            updated["metadata"][field][name] = value.clone();
         }
     }
-    (renewed != *stored).then_some(renewed)
+    (updated != *stored).then_some(updated)
 }
 
 #[cfg(test)]
@@ -116,9 +119,9 @@ mod tests {
         let one = masters(&[("10.127.255.1", "127.0.0.1:1")]);
         let two = masters(&[("10.127.255.1", "127.0.0.1:1"), ("10.127.255.2", "127.0.0.1:2")]);
         for (before, after) in endpoints(&one).iter().zip(&endpoints(&two)) {
-            assert_eq!((before.renew)(&before.value, &before.value), None);
-            assert_eq!((before.renew)(&before.value, &after.value).as_ref(), Some(&after.value));
-            assert_eq!((before.renew)(&after.value, &before.value).as_ref(), Some(&before.value));
+            assert_eq!((before.reconcile)(&before.value, &before.value), None);
+            assert_eq!((before.reconcile)(&before.value, &after.value).as_ref(), Some(&after.value));
+            assert_eq!((before.reconcile)(&after.value, &before.value).as_ref(), Some(&before.value));
         }
         let [_, slice] = endpoints(&two);
         assert_eq!(slice.value["metadata"]["annotations"][HOST_ADDRESS], "127.0.0.1:1,127.0.0.1:2");
@@ -128,22 +131,22 @@ mod tests {
     fn a_new_port_is_followed() {
         let [_, before] = endpoints(&masters(&[("10.127.255.1", "127.0.0.1:1")]));
         let [_, after] = endpoints(&masters(&[("10.127.255.1", "127.0.0.1:2")]));
-        assert_eq!((before.renew)(&before.value, &after.value), Some(after.value));
+        assert_eq!((before.reconcile)(&before.value, &after.value), Some(after.value));
     }
 
     #[test]
     fn what_leads_elsewhere_is_put_right_and_what_users_add_stays() {
-        for wanted in endpoints(&masters(&[("10.127.255.1", "127.0.0.1:1")])) {
-            let mut stored = wanted.value.clone();
+        for desired in endpoints(&masters(&[("10.127.255.1", "127.0.0.1:1")])) {
+            let mut stored = desired.value.clone();
             stored["metadata"]["labels"] = json!({ "theirs": "1" });
             for ports in ["/subsets/0/ports/0/port", "/ports/0/port"] {
                 if let Some(port) = stored.pointer_mut(ports) {
                     *port = 1.into();
                 }
             }
-            let mut expected = wanted.value.clone();
+            let mut expected = desired.value.clone();
             expected["metadata"]["labels"]["theirs"] = "1".into();
-            assert_eq!((wanted.renew)(&stored, &wanted.value), Some(expected));
+            assert_eq!((desired.reconcile)(&stored, &desired.value), Some(expected));
         }
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn service(service_cidr: Ipv4Net) -> Option<RequiredObject> {
         },
     });
     let has_address = service_cidr.contains(&address) && address != service_cidr.broadcast();
-    has_address.then(|| RequiredObject::once("", "services", service))
+    has_address.then(|| RequiredObject::create_only("", "services", service))
 }
 
 #[cfg(test)]

@@ -33,50 +33,50 @@ pub(super) fn desired_objects() -> Vec<RequiredObject> {
             json!({ "nominalConcurrencyShares": shares, "lendablePercent": lendable, "limitResponse": response });
         level(name, json!({ "type": "Limited", "limited": limited }))
     });
-    limited.chain(fixed()).chain(schemas()).collect()
+    limited.chain(mandatory()).chain(schemas()).collect()
 }
 
 /// Those that nobody may change.
-fn fixed() -> impl Iterator<Item = RequiredObject> {
+fn mandatory() -> impl Iterator<Item = RequiredObject> {
     let kinds =
         [("prioritylevelconfigurations", "PriorityLevelConfiguration"), ("flowschemas", "FlowSchema")];
     let both =
         kinds.into_iter().flat_map(|(plural, kind)| ["exempt", "catch-all"].map(|name| (plural, kind, name)));
     both.filter_map(|(plural, kind, name)| {
         let object = object(plural, kind, name, kinds::fixed_flow_spec(kind, name)?);
-        Some(RequiredObject { renew: follow_always, ..object })
+        Some(RequiredObject { reconcile: reconcile_mandatory, ..object })
     })
 }
 
 /// Puts right one of those that nobody may change, but for the figures of what is exempt.
-fn follow_always(stored: &Value, wanted: &Value) -> Option<Value> {
-    follow(stored, wanted, true)
+fn reconcile_mandatory(stored: &Value, desired: &Value) -> Option<Value> {
+    reconcile_spec(stored, desired, true)
 }
 
 /// Puts right one of the others, unless a user has made it theirs: by the annotation or, where that says neither,
 /// by having changed it.
-fn follow_unless_owned(stored: &Value, wanted: &Value) -> Option<Value> {
+fn reconcile_suggested(stored: &Value, desired: &Value) -> Option<Value> {
     let is_untouched = stored.pointer("/metadata/generation").and_then(Value::as_i64) == Some(1);
-    follow(stored, wanted, annotated(stored).unwrap_or(is_untouched))
+    reconcile_spec(stored, desired, autoupdate_annotation(stored).unwrap_or(is_untouched))
 }
 
-fn follow(stored: &Value, wanted: &Value, is_ours: bool) -> Option<Value> {
-    let mut renewed = stored.clone();
-    if is_ours {
-        renewed["spec"] = wanted["spec"].clone();
-        if let Some(exempt) = stored["spec"].get("exempt").filter(|_| wanted["spec"].get("exempt").is_some())
+fn reconcile_spec(stored: &Value, desired: &Value, autoupdate: bool) -> Option<Value> {
+    let mut updated = stored.clone();
+    if autoupdate {
+        updated["spec"] = desired["spec"].clone();
+        if let Some(exempt) = stored["spec"].get("exempt").filter(|_| desired["spec"].get("exempt").is_some())
         {
-            renewed["spec"]["exempt"] = exempt.clone();
+            updated["spec"]["exempt"] = exempt.clone();
         }
     }
-    if annotated(stored) != Some(is_ours) {
-        renewed["metadata"]["annotations"][AUTOUPDATE] = is_ours.to_string().into();
+    if autoupdate_annotation(stored) != Some(autoupdate) {
+        updated["metadata"]["annotations"][AUTOUPDATE] = autoupdate.to_string().into();
     }
-    (renewed != *stored).then_some(renewed)
+    (updated != *stored).then_some(updated)
 }
 
 /// What the annotation says, in the words that Go's `strconv.ParseBool` takes.
-fn annotated(stored: &Value) -> Option<bool> {
+fn autoupdate_annotation(stored: &Value) -> Option<bool> {
     match meta::annotation(stored, AUTOUPDATE)? {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -97,8 +97,8 @@ fn object(plural: &'static str, kind: &str, name: &str, spec: Value) -> Required
     });
     RequiredObject {
         manager: MANAGER,
-        renew: follow_unless_owned,
-        ..RequiredObject::once(GROUP, plural, value)
+        reconcile: reconcile_suggested,
+        ..RequiredObject::create_only(GROUP, plural, value)
     }
 }
 
@@ -192,7 +192,7 @@ fn schema(
     name: &str,
     precedence: u32,
     level: &str,
-    by: Option<&str>,
+    distinguisher: Option<&str>,
     subjects: Vec<Value>,
     resources: Vec<Value>,
     paths: Option<Value>,
@@ -209,8 +209,8 @@ fn schema(
         "matchingPrecedence": precedence,
         "rules": [rule],
     });
-    if let Some(by) = by {
-        spec["distinguisherMethod"] = json!({ "type": by });
+    if let Some(distinguisher) = distinguisher {
+        spec["distinguisherMethod"] = json!({ "type": distinguisher });
     }
     object("flowschemas", "FlowSchema", name, spec)
 }
@@ -239,10 +239,10 @@ mod tests {
             (Some("maybe"), 2, Some(("theirs", "false"))),
         ];
         for (annotation, generation, expected) in table {
-            let renewed = (suggested.renew)(&stored(annotation, generation), &suggested.value);
-            let facts = renewed.as_ref().map(|renewed| {
-                let said = meta::annotation(renewed, AUTOUPDATE).unwrap_or_default();
-                (renewed["spec"]["type"].as_str().unwrap_or_default(), said)
+            let updated = (suggested.reconcile)(&stored(annotation, generation), &suggested.value);
+            let facts = updated.as_ref().map(|updated| {
+                let said = meta::annotation(updated, AUTOUPDATE).unwrap_or_default();
+                (updated["spec"]["type"].as_str().unwrap_or_default(), said)
             });
             assert_eq!(facts, expected, "{annotation:?} {generation}");
         }
@@ -250,14 +250,14 @@ mod tests {
 
     #[test]
     fn mandatory_ones_are_nobodys_but_for_the_figures_of_the_exempt() {
-        let exempt = fixed().find(|wanted| wanted.plural == "prioritylevelconfigurations").unwrap();
+        let exempt = mandatory().find(|desired| desired.plural == "prioritylevelconfigurations").unwrap();
         let mut stored = exempt.value.clone();
         stored["spec"]["exempt"]["nominalConcurrencyShares"] = 7.into();
-        assert_eq!((exempt.renew)(&stored, &exempt.value), None);
+        assert_eq!((exempt.reconcile)(&stored, &exempt.value), None);
         let mut expected = stored.clone();
         stored["spec"]["type"] = "Limited".into();
         stored["metadata"]["annotations"][AUTOUPDATE] = "false".into();
         expected["metadata"]["annotations"][AUTOUPDATE] = "true".into();
-        assert_eq!((exempt.renew)(&stored, &exempt.value), Some(expected));
+        assert_eq!((exempt.reconcile)(&stored, &exempt.value), Some(expected));
     }
 }

@@ -15,7 +15,7 @@ pub(super) fn namespaces() -> Vec<RequiredObject> {
                 "kind": "Namespace",
                 "metadata": { "name": name, "labels": { "kubernetes.io/metadata.name": name } },
             });
-            RequiredObject::once("", "namespaces", value)
+            RequiredObject::create_only("", "namespaces", value)
         })
         .collect()
 }
@@ -38,7 +38,7 @@ pub(super) fn priority_classes() -> Vec<RequiredObject> {
                 "description": description,
                 "preemptionPolicy": "PreemptLowerPriority",
             });
-            RequiredObject::once("scheduling.k8s.io", "priorityclasses", value)
+            RequiredObject::create_only("scheduling.k8s.io", "priorityclasses", value)
         })
         .collect()
 }
@@ -61,26 +61,27 @@ pub(super) fn extension_authentication(config: &Config) -> Vec<RequiredObject> {
             "requestheader-username-headers": list(&["X-Remote-User"]),
         },
     });
-    vec![RequiredObject { renew: add_trust, ..RequiredObject::once("", "configmaps", value) }]
+    vec![RequiredObject { reconcile: add_trust, ..RequiredObject::create_only("", "configmaps", value) }]
 }
 
 /// Adds to what is believed what this server needs: others may have theirs there.
-fn add_trust(stored: &Value, wanted: &Value) -> Option<Value> {
-    let mut renewed = stored.clone();
-    renewed["data"] = json!({});
-    for (key, own) in wanted["data"].as_object().into_iter().flatten() {
-        let (there, own) =
+fn add_trust(stored: &Value, desired: &Value) -> Option<Value> {
+    let mut updated = stored.clone();
+    updated["data"] = json!({});
+    for (key, own) in desired["data"].as_object().into_iter().flatten() {
+        let (existing, own) =
             (stored["data"][key].as_str().unwrap_or_default(), own.as_str().unwrap_or_default());
-        let both = if own.starts_with('[') { join_lists(there, own) } else { join_certificates(there, own) };
-        renewed["data"][key] = both.into();
+        let both =
+            if own.starts_with('[') { join_lists(existing, own) } else { join_certificates(existing, own) };
+        updated["data"][key] = both.into();
     }
-    (renewed != *stored).then_some(renewed)
+    (updated != *stored).then_some(updated)
 }
 
 /// Two JSON lists as one; what is no list counts for nothing.
-fn join_lists(there: &str, own: &str) -> String {
+fn join_lists(existing: &str, own: &str) -> String {
     let read = |text| serde_json::from_str::<Vec<String>>(text).unwrap_or_default();
-    let mut all = read(there);
+    let mut all = read(existing);
     for item in read(own) {
         if !all.contains(&item) {
             all.push(item);
@@ -90,10 +91,10 @@ fn join_lists(there: &str, own: &str) -> String {
 }
 
 /// Two PEM bundles as one; what holds no certificate counts for nothing.
-fn join_certificates(there: &str, own: &str) -> String {
-    match there {
-        _ if there.contains(own.trim()) => there.to_owned(),
-        _ if there.contains("BEGIN CERTIFICATE") => format!("{}\n{own}", there.trim_end()),
+fn join_certificates(existing: &str, own: &str) -> String {
+    match existing {
+        _ if existing.contains(own.trim()) => existing.to_owned(),
+        _ if existing.contains("BEGIN CERTIFICATE") => format!("{}\n{own}", existing.trim_end()),
         _ => own.to_owned(),
     }
 }
@@ -104,19 +105,19 @@ mod tests {
 
     #[test]
     fn trust_is_added_to_that_of_others() {
-        let wanted = json!({ "data": { "ca": "BEGIN CERTIFICATE own\n", "names": r#"["own"]"# } });
-        let renewed = |ca: &str, names: &str| {
-            add_trust(&json!({ "data": { "ca": ca, "names": names } }), &wanted).map(|renewed| {
-                let of = |key: &str| renewed["data"][key].as_str().unwrap().to_owned();
+        let desired = json!({ "data": { "ca": "BEGIN CERTIFICATE own\n", "names": r#"["own"]"# } });
+        let updated = |ca: &str, names: &str| {
+            add_trust(&json!({ "data": { "ca": ca, "names": names } }), &desired).map(|updated| {
+                let of = |key: &str| updated["data"][key].as_str().unwrap().to_owned();
                 (of("ca"), of("names"))
             })
         };
         let both =
             ("BEGIN CERTIFICATE other\nBEGIN CERTIFICATE own\n".to_owned(), r#"["other","own"]"#.to_owned());
-        assert_eq!(renewed("BEGIN CERTIFICATE other\n", r#"["other"]"#), Some(both.clone()));
-        assert_eq!(renewed(&both.0, &both.1), None);
+        assert_eq!(updated("BEGIN CERTIFICATE other\n", r#"["other"]"#), Some(both.clone()));
+        assert_eq!(updated(&both.0, &both.1), None);
         let own = ("BEGIN CERTIFICATE own\n".to_owned(), r#"["own"]"#.to_owned());
-        assert_eq!(renewed("garbled", "garbled"), Some(own));
-        assert_eq!(add_trust(&json!({}), &wanted).unwrap()["data"], wanted["data"]);
+        assert_eq!(updated("garbled", "garbled"), Some(own));
+        assert_eq!(add_trust(&json!({}), &desired).unwrap()["data"], desired["data"]);
     }
 }

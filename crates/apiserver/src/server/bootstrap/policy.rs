@@ -33,31 +33,37 @@ pub(super) fn desired_objects() -> Vec<RequiredObject> {
     let mut all = Vec::new();
     for (name, label, text) in CLUSTER_ROLES {
         let value = cluster_role(name, *label, &rules(text));
-        all.push(RequiredObject { renew: add_rules, ..RequiredObject::once(GROUP, "clusterroles", value) });
+        all.push(RequiredObject {
+            reconcile: add_rules,
+            ..RequiredObject::create_only(GROUP, "clusterroles", value)
+        });
     }
     for (name, text) in CONTROLLERS {
         let role = format!("{CONTROLLER}{name}");
         let value = cluster_role(&role, None, &rules(text));
-        all.push(RequiredObject { renew: add_rules, ..RequiredObject::once(GROUP, "clusterroles", value) });
+        all.push(RequiredObject {
+            reconcile: add_rules,
+            ..RequiredObject::create_only(GROUP, "clusterroles", value)
+        });
         let value = binding(&role, None, "ClusterRole", &role, &[account(name)]);
         all.push(RequiredObject {
-            renew: add_subjects,
-            ..RequiredObject::once(GROUP, "clusterrolebindings", value)
+            reconcile: add_subjects,
+            ..RequiredObject::create_only(GROUP, "clusterrolebindings", value)
         });
     }
     // kube-apiserver leaves their rules to the controller. Ours may run alone, where nobody would gather them, and
     // grants rights from the first request on. What somebody has taken away since does not come back.
-    for (name, label, chosen) in aggregated() {
-        let mut value = cluster_role(name, label, &chosen);
+    for (name, label, role_rules) in aggregated() {
+        let mut value = cluster_role(name, label, &role_rules);
         let selector = json!({ "matchLabels": { format!("{AGGREGATE_TO}{name}"): "true" } });
         value["aggregationRule"] = json!({ "clusterRoleSelectors": [selector] });
-        all.push(RequiredObject::once(GROUP, "clusterroles", value));
+        all.push(RequiredObject::create_only(GROUP, "clusterroles", value));
     }
     for (name, role, subjects) in bindings() {
         let value = binding(name, None, "ClusterRole", role, &subjects);
         all.push(RequiredObject {
-            renew: add_subjects,
-            ..RequiredObject::once(GROUP, "clusterrolebindings", value)
+            reconcile: add_subjects,
+            ..RequiredObject::create_only(GROUP, "clusterrolebindings", value)
         });
     }
     all.extend(namespaced::desired_objects());
@@ -180,14 +186,14 @@ fn group(name: &str) -> Value {
 
 /// Adds to a stored default role the rules that this version has and it lacks. Rules that
 /// an operator added stay; one who wants less sets the annotation to `false`.
-fn add_rules(stored: &Value, wanted: &Value) -> Option<Value> {
+fn add_rules(stored: &Value, desired: &Value) -> Option<Value> {
     if stored["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return None;
     }
     let owned = rules_of(stored);
     let missing: Vec<Rule> = {
         let owned: Vec<&Rule> = owned.iter().collect();
-        rules_of(wanted)
+        rules_of(desired)
             .into_iter()
             .filter(|rule| !uncovered(&owned, std::slice::from_ref(rule)).is_empty())
             .collect()
@@ -195,27 +201,27 @@ fn add_rules(stored: &Value, wanted: &Value) -> Option<Value> {
     if missing.is_empty() {
         return None;
     }
-    let mut renewed = stored.clone();
-    renewed["rules"] = json!(owned.into_iter().chain(missing).collect::<Vec<_>>());
-    Some(renewed)
+    let mut updated = stored.clone();
+    updated["rules"] = json!(owned.into_iter().chain(missing).collect::<Vec<_>>());
+    Some(updated)
 }
 
 /// Adds to a stored default binding the subjects that this version has and it lacks, under
 /// the same terms.
-fn add_subjects(stored: &Value, wanted: &Value) -> Option<Value> {
+fn add_subjects(stored: &Value, desired: &Value) -> Option<Value> {
     if stored["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return None;
     }
     let subjects = |binding: &Value| binding["subjects"].as_array().cloned().unwrap_or_default();
-    let mut renewed = subjects(stored);
+    let mut updated = subjects(stored);
     let missing: Vec<Value> =
-        subjects(wanted).into_iter().filter(|subject| !renewed.contains(subject)).collect();
+        subjects(desired).into_iter().filter(|subject| !updated.contains(subject)).collect();
     if missing.is_empty() {
         return None;
     }
-    renewed.extend(missing);
+    updated.extend(missing);
     let mut value = stored.clone();
-    value["subjects"] = renewed.into();
+    value["subjects"] = updated.into();
     Some(value)
 }
 
@@ -226,18 +232,18 @@ mod tests {
 
     fn index() -> Index {
         let mut index = Index::new();
-        for wanted in desired_objects() {
+        for desired in desired_objects() {
             let (name, namespace) = (
-                coracle_api::meta::name(&wanted.value).to_owned(),
-                Some(coracle_api::meta::namespace(&wanted.value))
+                coracle_api::meta::name(&desired.value).to_owned(),
+                Some(coracle_api::meta::namespace(&desired.value))
                     .filter(|n| !n.is_empty())
                     .map(str::to_owned),
             );
-            if wanted.plural.ends_with("bindings") {
-                let (subjects, role) = binding_of(&wanted.value);
+            if desired.plural.ends_with("bindings") {
+                let (subjects, role) = binding_of(&desired.value);
                 index.set_binding(namespace.as_deref(), &name, &subjects, &role);
             } else {
-                index.set_role(namespace.as_deref(), &name, rules_of(&wanted.value));
+                index.set_role(namespace.as_deref(), &name, rules_of(&desired.value));
             }
         }
         index
@@ -264,13 +270,13 @@ mod tests {
 
     #[test]
     fn a_default_binding_gets_new_subjects_and_keeps_others() {
-        let wanted = binding("b", None, "ClusterRole", "r", &[user("a"), group("g")]);
+        let desired = binding("b", None, "ClusterRole", "r", &[user("a"), group("g")]);
         let mut stored = binding("b", None, "ClusterRole", "r", &[user("theirs"), user("a")]);
-        let renewed = add_subjects(&stored, &wanted).unwrap();
-        assert_eq!(renewed["subjects"], json!([user("theirs"), user("a"), group("g")]));
-        assert_eq!(add_subjects(&renewed, &wanted), None);
+        let updated = add_subjects(&stored, &desired).unwrap();
+        assert_eq!(updated["subjects"], json!([user("theirs"), user("a"), group("g")]));
+        assert_eq!(add_subjects(&updated, &desired), None);
         stored["metadata"]["annotations"][AUTOUPDATE] = "false".into();
-        assert_eq!(add_subjects(&stored, &wanted), None);
+        assert_eq!(add_subjects(&stored, &desired), None);
     }
 
     #[test]
@@ -331,14 +337,14 @@ mod tests {
 
     #[test]
     fn only_missing_rules_are_added() {
-        let wanted = cluster_role("r", None, &rules("get list | core | pods"));
-        assert_eq!(add_rules(&wanted, &wanted), None);
-        let mut more = wanted.clone();
+        let desired = cluster_role("r", None, &rules("get list | core | pods"));
+        assert_eq!(add_rules(&desired, &desired), None);
+        let mut more = desired.clone();
         more["rules"] = json!(rules("get list watch | core | pods nodes"));
-        assert_eq!(add_rules(&more, &wanted), None, "an operator's rules stay");
+        assert_eq!(add_rules(&more, &desired), None, "an operator's rules stay");
         let mut less = cluster_role("r", None, &rules("get | core | pods"));
-        assert_eq!(rules_of(&add_rules(&less, &wanted).unwrap()).len(), 2);
+        assert_eq!(rules_of(&add_rules(&less, &desired).unwrap()).len(), 2);
         less["metadata"]["annotations"][AUTOUPDATE] = "false".into();
-        assert_eq!(add_rules(&less, &wanted), None);
+        assert_eq!(add_rules(&less, &desired), None);
     }
 }

@@ -18,7 +18,7 @@ use coracle_api::meta;
 use coracle_api::status::Status;
 use ipnet::Ipv4Net;
 
-use super::{RequiredObject, api_service, flow_control, objects, persist, service_range};
+use super::{RequiredObject, api_service, ensure_with_retry, flow_control, objects, service_range};
 use crate::loopback::{DriftWatch, ResourcePath};
 use crate::registry::Registry;
 use crate::server::config::Config;
@@ -50,32 +50,32 @@ pub(crate) struct Reconciler {
 
 /// An object that has to be there.
 struct MaintainedObject {
-    wanted: RequiredObject,
+    desired: RequiredObject,
     /// Revision of the store in which it was in order; 0 before it ever was.
-    in_order_at: i64,
+    synced_revision: i64,
 }
 
 impl MaintainedObject {
-    fn new(wanted: RequiredObject) -> Self {
-        Self { wanted, in_order_at: 0 }
+    fn new(desired: RequiredObject) -> Self {
+        Self { desired, synced_revision: 0 }
     }
 
     /// Puts it right, unless it is as it was. True where it was not.
     async fn reconcile(&mut self, registry: &Registry) -> Result<bool, Status> {
-        let (wanted, object) = (&self.wanted, &self.wanted.value);
+        let (desired, object) = (&self.desired, &self.desired.value);
         let lookup = registry.lister().lookup(
-            wanted.group,
-            wanted.plural,
+            desired.group,
+            desired.plural,
             meta::namespace(object),
             meta::name(object),
         );
         let revision = lookup.await?.map_or(0, |stored| stored.revision);
-        if revision != 0 && revision == self.in_order_at {
+        if revision != 0 && revision == self.synced_revision {
             return Ok(false);
         }
-        persist(registry, wanted).await?;
+        ensure_with_retry(registry, desired).await?;
         // One that was just written has another revision, and is looked at once more.
-        self.in_order_at = revision;
+        self.synced_revision = revision;
         Ok(true)
     }
 }
@@ -83,16 +83,16 @@ impl MaintainedObject {
 impl Reconciler {
     /// Of the cluster of `config`.
     pub(crate) fn new(config: &Config) -> Self {
-        Self::of(config.service_cidr, objects::extension_authentication(config))
+        Self::with_objects(config.service_cidr, objects::extension_authentication(config))
     }
 
-    fn of(service_cidr: Ipv4Net, more: Vec<RequiredObject>) -> Self {
+    fn with_objects(service_cidr: Ipv4Net, extra: Vec<RequiredObject>) -> Self {
         // Objects in namespaces need their namespaces first.
         let objects = objects::namespaces()
             .into_iter()
             .chain([api_service::service(service_cidr), service_range::desired_objects(service_cidr)])
             .chain(flow_control::desired_objects())
-            .chain(more);
+            .chain(extra);
         Self {
             objects: objects.map(MaintainedObject::new).collect(),
             endpoints: Vec::new(),
@@ -112,9 +112,9 @@ impl Reconciler {
             self.endpoints = api_service::endpoints(masters).into_iter().map(MaintainedObject::new).collect();
             self.masters.clone_from(masters);
         }
-        for kept in self.objects.iter_mut().chain(&mut self.endpoints) {
-            let mut written = kept.reconcile(registry).await;
-            if matches!(written, Ok(true)) && kept.wanted.plural == service_range::PLURAL {
+        for maintained in self.objects.iter_mut().chain(&mut self.endpoints) {
+            let mut written = maintained.reconcile(registry).await;
+            if matches!(written, Ok(true)) && maintained.desired.plural == service_range::PLURAL {
                 written = service_range::mark_ready(registry).await.map(|()| true);
             }
             outcome = outcome.and(written.map(drop));

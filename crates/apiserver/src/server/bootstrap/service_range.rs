@@ -24,7 +24,7 @@ pub(super) fn desired_objects(service_cidr: Ipv4Net) -> RequiredObject {
         "metadata": { "name": NAME, "finalizers": [FINALIZER] },
         "spec": { "cidrs": [service_cidr.trunc().to_string()] },
     });
-    RequiredObject::once(GROUP, PLURAL, range)
+    RequiredObject::create_only(GROUP, PLURAL, range)
 }
 
 /// Says that addresses of the range can be had, unless it is said already.
@@ -34,7 +34,7 @@ pub(super) fn desired_objects(service_cidr: Ipv4Net) -> RequiredObject {
 pub(super) async fn mark_ready(registry: &Registry) -> Result<(), Status> {
     let mut outcome = Ok(());
     for _ in 0..ATTEMPTS_MAX {
-        outcome = attempt(registry).await;
+        outcome = try_mark_ready(registry).await;
         // Another master wrote it between our read and our write.
         if !matches!(&outcome, Err(status) if status.code == 409) {
             break;
@@ -43,9 +43,9 @@ pub(super) async fn mark_ready(registry: &Registry) -> Result<(), Status> {
     outcome
 }
 
-async fn attempt(registry: &Registry) -> Result<(), Status> {
-    let at = ResourcePath::v1(GROUP, PLURAL).named(NAME);
-    let mut range = loopback::get(registry, at).await?;
+async fn try_mark_ready(registry: &Registry) -> Result<(), Status> {
+    let path = ResourcePath::v1(GROUP, PLURAL).named(NAME);
+    let mut range = loopback::get(registry, path).await?;
     let conditions = range.pointer("/status/conditions").and_then(Value::as_array);
     if conditions.into_iter().flatten().any(|condition| condition["type"] == "Ready") {
         return Ok(());
@@ -58,7 +58,7 @@ async fn attempt(registry: &Registry) -> Result<(), Status> {
         "lastTransitionTime": time::seconds(Timestamp::now()),
     });
     range["status"] = json!({ "conditions": [ready] });
-    loopback::update(registry, at.part("status"), &range).await.map(drop)
+    loopback::update(registry, path.subresource("status"), &range).await.map(drop)
 }
 
 #[cfg(test)]
@@ -77,10 +77,10 @@ mod tests {
             "spec": {"cidrs": ["10.0.0.0/16"]}});
         loopback::create(&registry, ResourcePath::v1(GROUP, PLURAL), &range).await.unwrap();
         mark_ready(&registry).await.unwrap();
-        let at = ResourcePath::v1(GROUP, PLURAL).named(NAME);
-        let first = loopback::get(&registry, at).await.unwrap();
+        let path = ResourcePath::v1(GROUP, PLURAL).named(NAME);
+        let first = loopback::get(&registry, path).await.unwrap();
         assert_eq!(first["status"]["conditions"][0]["status"], "True");
         mark_ready(&registry).await.unwrap();
-        assert_eq!(loopback::get(&registry, at).await.unwrap(), first);
+        assert_eq!(loopback::get(&registry, path).await.unwrap(), first);
     }
 }

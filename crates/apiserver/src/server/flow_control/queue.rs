@@ -21,7 +21,7 @@ pub(super) struct PriorityLevelQueue(Mutex<State>);
 struct State {
     seats: usize,
     queuing: Queuing,
-    taken: usize,
+    in_use: usize,
     /// Those that wait, by queue; no queue is empty.
     waiting: BTreeMap<u64, VecDeque<oneshot::Sender<Seat>>>,
     /// The queue that was served last.
@@ -31,7 +31,7 @@ struct State {
 impl Default for State {
     fn default() -> Self {
         let queuing = Queuing { queues: 0, hand_size: 1, length_max: 0 };
-        Self { seats: 0, queuing, taken: 0, waiting: BTreeMap::new(), last: 0 }
+        Self { seats: 0, queuing, in_use: 0, waiting: BTreeMap::new(), last: 0 }
     }
 }
 
@@ -52,7 +52,7 @@ pub(super) struct QueueFull;
 
 impl PriorityLevelQueue {
     /// Changes the limits. More places are filled as those that are taken come free.
-    pub(super) fn set(&self, seats: usize, queuing: Queuing) {
+    pub(super) fn set_limits(&self, seats: usize, queuing: Queuing) {
         let mut state = self.0.lock();
         state.seats = seats;
         state.queuing = queuing;
@@ -62,18 +62,18 @@ impl PriorityLevelQueue {
     ///
     /// # Errors
     /// [`QueueFull`] when its queues are, or the level has none.
-    pub(super) fn enter(self: &Arc<Self>, flow: u64) -> Result<Entry, QueueFull> {
+    pub(super) fn request_seat(self: &Arc<Self>, flow: u64) -> Result<Entry, QueueFull> {
         let mut state = self.0.lock();
-        if state.taken < state.seats && state.waiting.is_empty() {
-            state.taken += 1;
+        if state.in_use < state.seats && state.waiting.is_empty() {
+            state.in_use += 1;
             return Ok(Entry::Seat(Seat(self.clone())));
         }
         // Where nothing is under way nobody would ever be called.
-        let queue = state.queue_of(flow).filter(|_| state.taken > 0).ok_or(QueueFull)?;
+        let queue = state.shortest_queue(flow).filter(|_| state.in_use > 0).ok_or(QueueFull)?;
         let length_max = state.queuing.length_max;
         let waiting = state.waiting.entry(queue).or_default();
         if waiting.len() >= length_max {
-            waiting.retain(|turn| !turn.is_closed());
+            waiting.retain(|waiter| !waiter.is_closed());
         }
         if waiting.len() >= length_max {
             if waiting.is_empty() {
@@ -81,15 +81,15 @@ impl PriorityLevelQueue {
             }
             return Err(QueueFull);
         }
-        let (turn, wait) = oneshot::channel();
-        waiting.push_back(turn);
+        let (waiter, wait) = oneshot::channel();
+        waiting.push_back(waiter);
         Ok(Entry::Wait(wait))
     }
 }
 
 impl State {
     /// The shortest queue of those that a flow may choose from.
-    fn queue_of(&self, flow: u64) -> Option<u64> {
+    fn shortest_queue(&self, flow: u64) -> Option<u64> {
         let Queuing { queues, hand_size, .. } = self.queuing;
         let dealt = |card: u64| {
             // splitmix64: every card of a flow is another queue, most of the time.
@@ -103,19 +103,19 @@ impl State {
     }
 
     /// Who is next: the first of the queue after the one that was served last.
-    fn next(&mut self) -> Option<oneshot::Sender<Seat>> {
+    fn pop_waiter(&mut self) -> Option<oneshot::Sender<Seat>> {
         loop {
             let after = self.waiting.range((Excluded(self.last), Unbounded)).next();
             let queue = *after.or_else(|| self.waiting.iter().next())?.0;
             self.last = queue;
             let waiting = self.waiting.get_mut(&queue)?;
-            let turn = waiting.pop_front();
+            let waiter = waiting.pop_front();
             if waiting.is_empty() {
                 self.waiting.remove(&queue);
             }
             // Whoever gave up is passed over.
-            if let Some(turn) = turn.filter(|turn| !turn.is_closed()) {
-                return Some(turn);
+            if let Some(waiter) = waiter.filter(|waiter| !waiter.is_closed()) {
+                return Some(waiter);
             }
         }
     }
@@ -124,18 +124,18 @@ impl State {
 impl Drop for Seat {
     fn drop(&mut self) {
         let mut state = self.0.0.lock();
-        state.taken = state.taken.saturating_sub(1);
-        let mut called = Vec::new();
-        while state.taken < state.seats
-            && let Some(turn) = state.next()
+        state.in_use = state.in_use.saturating_sub(1);
+        let mut dispatched = Vec::new();
+        while state.in_use < state.seats
+            && let Some(waiter) = state.pop_waiter()
         {
-            state.taken += 1;
-            called.push(turn);
+            state.in_use += 1;
+            dispatched.push(waiter);
         }
         drop(state);
-        for turn in called {
+        for waiter in dispatched {
             // A seat that nobody takes any more comes back here and goes to the next.
-            drop(turn.send(Self(self.0.clone())));
+            drop(waiter.send(Self(self.0.clone())));
         }
     }
 }
@@ -146,7 +146,7 @@ mod tests {
 
     fn lane(seats: usize, queues: u64, length_max: usize) -> Arc<PriorityLevelQueue> {
         let lane = Arc::new(PriorityLevelQueue::default());
-        lane.set(seats, Queuing { queues, hand_size: 1, length_max });
+        lane.set_limits(seats, Queuing { queues, hand_size: 1, length_max });
         lane
     }
 
@@ -167,23 +167,23 @@ mod tests {
     #[test]
     fn a_level_without_queues_refuses() {
         let lane = lane(1, 0, 0);
-        let first = seat(lane.enter(1));
-        assert!(lane.enter(1).is_err());
+        let first = seat(lane.request_seat(1));
+        assert!(lane.request_seat(1).is_err());
         drop(first);
-        seat(lane.enter(1));
+        seat(lane.request_seat(1));
     }
 
     #[test]
     fn who_asks_much_waits_behind_himself() {
         let lane = lane(1, 1 << 40, 100);
-        let first = seat(lane.enter(1));
-        let mut greedy: Vec<_> = (0..50).map(|_| wait(lane.enter(1))).collect();
-        let mut modest = wait(lane.enter(2));
+        let first = seat(lane.request_seat(1));
+        let mut greedy: Vec<_> = (0..50).map(|_| wait(lane.request_seat(1))).collect();
+        let mut modest = wait(lane.request_seat(2));
         drop(first);
         let mut served = 0;
         // Each seat is given back at once, until the modest one has had his.
         while modest.try_recv().map(drop).is_err() {
-            let at = greedy.iter_mut().position(|turn| turn.try_recv().map(drop).is_ok());
+            let at = greedy.iter_mut().position(|waiter| waiter.try_recv().map(drop).is_ok());
             greedy.remove(at.unwrap());
             served += 1;
         }
@@ -193,28 +193,28 @@ mod tests {
     #[test]
     fn queues_are_bounded_and_forget_who_gave_up() {
         let lane = lane(1, 1, 2);
-        let first = seat(lane.enter(1));
-        let (gone, stays) = (wait(lane.enter(1)), wait(lane.enter(1)));
-        assert!(lane.enter(1).is_err());
+        let first = seat(lane.request_seat(1));
+        let (gone, stays) = (wait(lane.request_seat(1)), wait(lane.request_seat(1)));
+        assert!(lane.request_seat(1).is_err());
         drop(gone);
-        let mut late = wait(lane.enter(1));
+        let mut late = wait(lane.request_seat(1));
         drop(stays);
         drop(first);
         let seat = late.try_recv().unwrap();
-        assert_eq!(lane.0.lock().taken, 1);
+        assert_eq!(lane.0.lock().in_use, 1);
         drop(seat);
         let state = lane.0.lock();
-        assert!(state.taken == 0 && state.waiting.is_empty());
+        assert!(state.in_use == 0 && state.waiting.is_empty());
     }
 
     #[test]
     fn more_places_let_more_in() {
         let lane = lane(1, 1, 9);
-        let first = seat(lane.enter(1));
-        let mut waiting: Vec<_> = (0..3).map(|_| wait(lane.enter(1))).collect();
-        lane.set(2, Queuing { queues: 1, hand_size: 1, length_max: 9 });
+        let first = seat(lane.request_seat(1));
+        let mut waiting: Vec<_> = (0..3).map(|_| wait(lane.request_seat(1))).collect();
+        lane.set_limits(2, Queuing { queues: 1, hand_size: 1, length_max: 9 });
         drop(first);
-        let seats: Vec<Seat> = waiting.iter_mut().filter_map(|turn| turn.try_recv().ok()).collect();
+        let seats: Vec<Seat> = waiting.iter_mut().filter_map(|waiter| waiter.try_recv().ok()).collect();
         assert_eq!(seats.len(), 2);
     }
 }

@@ -30,8 +30,8 @@ pub(super) async fn read_body(parts: &Parts, body: Body) -> Result<Bytes, Status
         return Ok(Bytes::new());
     }
     let mut body = body;
-    let known = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    if known <= BODY_BYTES_MAX {
+    let size_hint = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    if size_hint <= BODY_BYTES_MAX {
         match Limited::new(&mut body, BODY_BYTES_MAX).collect().await {
             Ok(body) => return Ok(body.to_bytes()),
             Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => {}
@@ -39,7 +39,7 @@ pub(super) async fn read_body(parts: &Parts, body: Body) -> Result<Bytes, Status
         }
     }
     // Who asks first whether to send has not begun yet.
-    if known <= DISCARDED_BYTES_MAX && !parts.headers.contains_key(EXPECT) {
+    if size_hint <= DISCARDED_BYTES_MAX && !parts.headers.contains_key(EXPECT) {
         discard(&mut body).await;
     }
     Err(Status::too_large(format_args!("limit is {BODY_BYTES_MAX}")))
@@ -60,7 +60,7 @@ async fn discard(body: &mut Body) {
 ///
 /// # Errors
 /// 422 for options that a write cannot have.
-pub(super) fn call(
+pub(super) fn build_call(
     parts: &Parts,
     info: &RequestInfo,
     user: UserInfo,
@@ -72,7 +72,7 @@ pub(super) fn call(
     let user_agent = user_agent(&parts.headers);
     let field_manager = match info.query.non_empty("fieldManager") {
         Some(manager) => manager.to_owned(),
-        None => manager_of(user_agent),
+        None => default_field_manager(user_agent),
     };
     Ok(Call {
         info: info.clone(),
@@ -82,7 +82,7 @@ pub(super) fn call(
         field_manager,
         field_validation,
         dry_run,
-        create_refusal: None,
+        create_denial: None,
         user_agent: user_agent.to_owned(),
         body,
     })
@@ -93,7 +93,7 @@ fn user_agent(headers: &HeaderMap) -> &str {
 }
 
 /// The part of a user agent that names the program.
-fn manager_of(user_agent: &str) -> String {
+fn default_field_manager(user_agent: &str) -> String {
     let program = user_agent.split('/').next().unwrap_or_default();
     let mut manager: String = program.chars().filter(|c| !c.is_control()).collect();
     let end = manager.floor_char_boundary(FIELD_MANAGER_BYTES_MAX);
@@ -185,9 +185,9 @@ mod tests {
 
     #[test]
     fn managers_are_named_after_the_program() {
-        assert_eq!(manager_of("kubectl/v1.36 (linux/amd64)"), "kubectl");
-        assert_eq!(manager_of(""), "unknown");
-        assert_eq!(manager_of(&"é".repeat(100)).len(), FIELD_MANAGER_BYTES_MAX);
+        assert_eq!(default_field_manager("kubectl/v1.36 (linux/amd64)"), "kubectl");
+        assert_eq!(default_field_manager(""), "unknown");
+        assert_eq!(default_field_manager(&"é".repeat(100)).len(), FIELD_MANAGER_BYTES_MAX);
     }
 
     #[tokio::test]

@@ -10,16 +10,16 @@ use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use serde_json::Value;
 
-use super::call::{call, read_body};
+use super::call::{build_call, read_body};
 use super::{HandlerChain, proxy, streams};
 use crate::aggregator::usage;
-use crate::audit::{Level, Record};
+use crate::audit::{AuditContext, Level};
 use crate::endpoints::discovery::{self, Catalog};
 use crate::endpoints::negotiate::{self, Representations};
 use crate::endpoints::respond;
 use crate::registry::Reply;
 use crate::request::{Encoding, RequestInfo, Verb};
-use crate::resources::{ResourceIndex, Row};
+use crate::resources::{ResourceIndex, ResourceRow};
 use crate::server::config::Extension;
 
 /// The media type of protobuf bodies.
@@ -33,7 +33,7 @@ impl HandlerChain {
         user: UserInfo,
         body: Body,
     ) -> Result<Response<Body>, Status> {
-        if let Some(extensions) = Some(self.aggregation.known()).filter(|known| !known.all.is_empty())
+        if let Some(extensions) = Some(self.aggregation.current()).filter(|known| !known.all.is_empty())
             && let Some((group, version)) = proxy::group_version(info)
             && let Some(extension) = extensions.find(group, version)
             && !self.registry.resources().serves(group, version)
@@ -41,15 +41,15 @@ impl HandlerChain {
         {
             if extension.server.is_none() {
                 let format = negotiate::resource_format(&parts.headers, info, Representations::Text)?;
-                let metrics = usage::answer(&self.registry, info).await?;
+                let metrics = usage::handle(&self.registry, info).await?;
                 return Ok(respond::object(StatusCode::OK, &metrics, format));
             }
             return Box::pin(proxy::delegate(&self.registry, extension, parts, &user, body)).await;
         }
         if !info.is_resource {
             return match self.config.extensions.iter().find(|e| e.path() == info.path) {
-                Some(extension) => extend(&**extension, parts, info, user, body).await,
-                None => self.path(parts, info).await,
+                Some(extension) => call_extension(&**extension, parts, info, user, body).await,
+                None => self.serve_non_resource(parts, info).await,
             };
         }
         let mut index = self.registry.resources();
@@ -61,7 +61,7 @@ impl HandlerChain {
         if !index.serves(&info.group, &info.version) {
             // A made-up group is a path that nobody serves; a made-up version is an error of
             // the group.
-            let extensions = self.aggregation.known();
+            let extensions = self.aggregation.current();
             let catalog = Catalog { index: &index, extensions: &extensions };
             let is_ours = !is_custom_group(&index, &info.group);
             return if is_ours && (info.group.is_empty() || discovery::serves_group(catalog, &info.group)) {
@@ -71,13 +71,13 @@ impl HandlerChain {
             };
         }
         let row = index.find(&info.group, &info.version, &info.plural);
-        if let Some(row) = row.filter(|row| is_misplaced(row, info)) {
+        if let Some(row) = row.filter(|row| is_scope_mismatch(row, info)) {
             return if row.is_custom() { Ok(respond::page_not_found()) } else { Err(Status::no_such_path()) };
         }
         if row.is_none() && is_custom_group(&index, &info.group) {
             return Ok(respond::page_not_found());
         }
-        if streams::concerns(info) || proxy::concerns(info) {
+        if streams::is_stream_request(info) || proxy::is_proxy_request(info) {
             return Box::pin(self.serve_from_node(parts, info, &user, body)).await;
         }
         if info.method == Method::HEAD && row.is_some_and(|row| !row.is_custom()) {
@@ -85,30 +85,31 @@ impl HandlerChain {
         }
         if let Some(resource) = self.virtual_resources.find(info) {
             let body = read_body(parts, body).await?;
-            let call = call(parts, info, user, body, negotiate::plain_format(&parts.headers, &info.query)?)?;
+            let call =
+                build_call(parts, info, user, body, negotiate::plain_format(&parts.headers, &info.query)?)?;
             // Boxed, since few requests come here, and some lead to nodes or other servers.
-            return Box::pin(self.virtual_resources.answer(resource, &call)).await;
+            return Box::pin(self.virtual_resources.handle(resource, &call)).await;
         }
         let custom = row.is_some_and(|row| row.is_custom()) && info.subresource.as_deref() != Some("scale");
-        let forms = if custom { Representations::Text } else { Representations::All };
-        let format = negotiate::resource_format(&parts.headers, info, forms)?;
+        let representations = if custom { Representations::Text } else { Representations::All };
+        let format = negotiate::resource_format(&parts.headers, info, representations)?;
         let body = read_body(parts, body).await?;
-        let mut call = call(parts, info, user, body, format)?;
-        let record = Record::of(parts);
-        if let Some(record) = record.filter(|record| record.wants(Level::Request) && !call.body.is_empty()) {
-            record.request(object_of(&call.body, call.content_type.as_deref(), row));
+        let mut call = build_call(parts, info, user, body, format)?;
+        let audit = AuditContext::from_parts(parts);
+        if let Some(audit) = audit.filter(|audit| audit.is_enabled(Level::Request) && !call.body.is_empty()) {
+            audit.set_request(decode_for_audit(&call.body, call.content_type.as_deref(), row));
         }
         if matches!(info.verb, Verb::Update | Verb::Patch) && info.subresource.is_none() {
             // Either may find nothing there and make it.
             let as_create = RequestInfo { verb: Verb::Create, ..info.clone() };
-            call.create_refusal = self.authorize(&call.user, &as_create).await.err().map(Box::new);
+            call.create_denial = self.authorize(&call.user, &as_create).await.err().map(Box::new);
         }
         let reply = self.registry.handle(&call).await?;
-        if let Some(record) = record.filter(|record| record.wants(Level::RequestResponse))
+        if let Some(audit) = audit.filter(|audit| audit.is_enabled(Level::RequestResponse))
             && let Reply::Object { body, encoding, .. } = &reply
         {
-            let form = if *encoding == Encoding::Protobuf { PROTOBUF } else { "application/json" };
-            record.response(object_of(&body.clone().into_bytes(), Some(form), row));
+            let media_type = if *encoding == Encoding::Protobuf { PROTOBUF } else { "application/json" };
+            audit.set_response(decode_for_audit(&body.clone().into_bytes(), Some(media_type), row));
         }
         Ok(respond::reply(reply, format, negotiate::compression(&parts.headers, info)))
     }
@@ -121,20 +122,21 @@ impl HandlerChain {
         user: &UserInfo,
         body: Body,
     ) -> Result<Response<Body>, Status> {
-        let is_stream = streams::concerns(info);
-        let needed = if is_stream { streams::also_needed(info) } else { proxy::also_needed(info) };
+        let is_stream = streams::is_stream_request(info);
+        let needed =
+            if is_stream { streams::extra_authorization(info) } else { proxy::extra_authorization(info) };
         if let Some(needed) = needed {
             self.authorize(user, &needed).await?;
         }
         match is_stream {
             true => streams::open(&self.config, &self.registry, parts, info, user).await,
-            false => proxy::pass(&self.registry, parts, info, user, body).await,
+            false => proxy::serve(&self.registry, parts, info, user, body).await,
         }
     }
 }
 
 /// What a body says, for the audit log; null for what cannot be read.
-fn object_of(body: &[u8], content_type: Option<&str>, row: Option<&Arc<Row>>) -> Value {
+fn decode_for_audit(body: &[u8], content_type: Option<&str>, row: Option<&Arc<ResourceRow>>) -> Value {
     // Patches are JSON or YAML, whatever they are called.
     if content_type != Some(PROTOBUF) {
         return serde_json::from_slice(body).or_else(|_| decode::yaml(body)).unwrap_or_default();
@@ -149,7 +151,7 @@ fn object_of(body: &[u8], content_type: Option<&str>, row: Option<&Arc<Row>>) ->
 /// none, where it would stand for all objects of the cluster; to one object of a custom kind outside of
 /// its namespace, which built-in kinds refuse by method; or to one object of a kind that is only asked, such
 /// as a review, or to all namespaces of it.
-fn is_misplaced(row: &Row, info: &RequestInfo) -> bool {
+fn is_scope_mismatch(row: &ResourceRow, info: &RequestInfo) -> bool {
     let is_namespaced = row.resource.is_namespaced();
     if !row.resource.has_verb("get") && (info.name.is_some() || (is_namespaced && info.namespace.is_none())) {
         return true;
@@ -169,7 +171,7 @@ pub(super) fn is_custom_group(index: &ResourceIndex, group: &str) -> bool {
 }
 
 /// Answers the path of an extension.
-async fn extend(
+async fn call_extension(
     extension: &dyn Extension,
     parts: &Parts,
     info: &RequestInfo,
@@ -184,8 +186,8 @@ async fn extend(
         serde_json::from_slice(&body)
             .map_err(|e| Status::bad_request(format!("the body is not JSON: {e}")))?
     };
-    let (code, answer) = extension.answer(parts.method.clone(), user, body).await?;
-    Ok(respond::object(code, &answer, format))
+    let (code, response) = extension.handle(parts.method.clone(), user, body).await?;
+    Ok(respond::object(code, &response, format))
 }
 
 #[cfg(test)]
@@ -215,7 +217,7 @@ mod tests {
         for (path, want) in rows {
             let info = RequestInfo::parse(&Method::DELETE, path, None);
             let row = index.find(&info.group, &info.version, &info.plural).unwrap();
-            assert_eq!(is_misplaced(row, &info), want, "{path}");
+            assert_eq!(is_scope_mismatch(row, &info), want, "{path}");
         }
     }
 }

@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 use tower::Service as _;
 
 use super::proxy::PagePrefix;
-use super::{Door, HandlerChain, Router, refuse_other_sites};
-use crate::audit::Record;
+use super::{HandlerChain, Router, Routes, check_origin};
+use crate::audit::AuditContext;
 use crate::authentication::bearer;
 use crate::request::{Peer, RequestInfo};
 
@@ -38,25 +38,25 @@ impl Backend {
     /// # Errors
     /// 401 without credentials, 403 for a node, and for a stream that a page of another site opens.
     pub async fn identify(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status> {
-        refuse_other_sites(parts)?;
+        check_origin(parts)?;
         let user = self.0.authenticator.identify(parts, &self.0.authorizer).await?;
         let peer = parts.extensions.get::<Peer>().filter(|peer| peer.certificate.is_some());
         // A session would outlive the node's revocation, and be free of the limits of its certificate.
-        let shown = peer.and_then(|peer| peer.certificate.as_deref());
-        if shown.is_some_and(|own| node_of(&own.name, &own.groups).is_some()) {
+        let cert_user = peer.and_then(|peer| peer.certificate.as_deref());
+        if cert_user.is_some_and(|own| node_of(&own.name, &own.groups).is_some()) {
             return Err(Status::failure(403, "Forbidden", "nodes may not use the console"));
         }
-        let proof = match (peer, bearer(parts)) {
+        let method = match (peer, bearer(parts)) {
             _ if parts.headers.contains_key("impersonate-user") => AuthenticationMethod::Impersonation,
             (Some(peer), _) => AuthenticationMethod::Certificate(peer.not_after_s),
             (None, Some(token)) => AuthenticationMethod::Token(token.to_owned()),
             (None, None) => return Err(Status::unauthorized()),
         };
-        if let Some(record) = Record::of(parts) {
+        if let Some(audit) = AuditContext::from_parts(parts) {
             let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
-            record.received(parts, &info, &user).await;
+            audit.log_received(parts, &info, &user).await;
         }
-        Ok((user, proof))
+        Ok((user, method))
     }
 
     /// Whether the user may make such a request.
@@ -70,7 +70,7 @@ impl Backend {
     /// Answers a request as the user's.
     pub async fn call(&self, user: UserInfo, mut request: Request<Body>) -> Response<Body> {
         request.extensions_mut().insert(user);
-        let Ok(response) = Router(self.0.clone(), Door::All).call(request).await;
+        let Ok(response) = Router(self.0.clone(), Routes::All).call(request).await;
         response
     }
 

@@ -46,10 +46,10 @@ mod tests {
 
     #[test]
     fn the_length_stays_where_it_is_known() {
-        let length = |status: u16, body: Body, said: Option<u64>| {
+        let length = |status: u16, body: Body, header: Option<u64>| {
             let mut response = Response::builder().status(status);
-            if let Some(said) = said {
-                response = response.header(CONTENT_LENGTH, said);
+            if let Some(header) = header {
+                response = response.header(CONTENT_LENGTH, header);
             }
             let answer = without_body(response.body(body).unwrap());
             assert!(answer.body().is_end_stream());

@@ -12,7 +12,7 @@ use http::request::Parts;
 use http::{Method, Request, Response};
 
 use super::HandlerChain;
-use crate::audit::Record;
+use crate::audit::AuditContext;
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Mount;
 
@@ -37,9 +37,9 @@ impl Access<'_> {
 
     /// Whether the user is a node and a pod that was bound to it names an image that `is_meant` accepts.
     #[must_use]
-    pub fn runs_image(&self, is_meant: &dyn Fn(&str) -> bool) -> bool {
+    pub fn runs_image(&self, is_match: &dyn Fn(&str) -> bool) -> bool {
         let node = node_of(&self.user.name, &self.user.groups);
-        node.zip(self.chain.authorizer.relations()).is_some_and(|(node, all)| all.has_image(node, is_meant))
+        node.zip(self.chain.authorizer.relations()).is_some_and(|(node, all)| all.has_image(node, is_match))
     }
 
     /// Whether the user may `verb` a resource that need not exist in the API. Without a namespace it is
@@ -47,7 +47,7 @@ impl Access<'_> {
     ///
     /// # Errors
     /// 403, worded as for every resource.
-    pub async fn is_allowed(
+    pub async fn authorize(
         &self,
         verb: Verb,
         (group, plural): (&str, &str),
@@ -73,28 +73,28 @@ impl Access<'_> {
 }
 
 /// Hands a request on. There is no deadline: what is sent may be large.
-pub(super) async fn pass(
+pub(super) async fn serve(
     chain: &HandlerChain,
     mount: &dyn Mount,
     parts: &Parts,
     info: &RequestInfo,
     body: Body,
 ) -> Response<Body> {
-    let Ok(user) = chain.authenticator.identify(&with_token(parts), &chain.authorizer).await else {
-        return mount.refuse();
+    let Ok(user) = chain.authenticator.identify(&basic_to_bearer(parts), &chain.authorizer).await else {
+        return mount.unauthorized();
     };
-    if let Some(record) = Record::of(parts) {
-        record.received(parts, info, &user).await;
+    if let Some(audit) = AuditContext::from_parts(parts) {
+        audit.log_received(parts, info, &user).await;
     }
-    let running = chain.metrics.start_long(info.verb.as_str(), "", "");
+    let running = chain.metrics.track_long_running(info.verb.as_str(), "", "");
     let request = Request::from_parts(parts.clone(), body);
-    let response = mount.answer(Access { chain, user }, request).await;
+    let response = mount.handle(Access { chain, user }, request).await;
     chain.until_stopped(response, (running, None))
 }
 
 /// The request with the password of basic authentication as its token: tools that know nothing else
 /// send one there. The name beside it says nothing.
-fn with_token(parts: &Parts) -> Parts {
+fn basic_to_bearer(parts: &Parts) -> Parts {
     let mut parts = parts.clone();
     let pair = parts.headers.get(AUTHORIZATION).and_then(|value| {
         let (scheme, pair) = value.to_str().ok()?.trim().split_once(' ')?;
@@ -116,7 +116,7 @@ mod tests {
     fn a_password_is_a_token() {
         let authorization = |given: &str| {
             let request = Request::get("/v2/").header(AUTHORIZATION, given).body(()).unwrap();
-            with_token(&request.into_parts().0).headers[AUTHORIZATION].to_str().unwrap().to_owned()
+            basic_to_bearer(&request.into_parts().0).headers[AUTHORIZATION].to_str().unwrap().to_owned()
         };
         assert_eq!(authorization(&format!("Basic {}", STANDARD.encode("any:abc.def"))), "Bearer abc.def");
         assert_eq!(authorization("Bearer x"), "Bearer x");

@@ -28,7 +28,7 @@ const PROXY: &str = "system:kube-proxy";
 
 impl HandlerChain {
     /// [`HandlerChain::dispatch`], within the limits of a node if one asks.
-    pub(super) async fn dispatch_limited(
+    pub(super) async fn dispatch_restricted(
         &self,
         parts: &Parts,
         info: &RequestInfo,
@@ -43,10 +43,10 @@ impl HandlerChain {
         if reads_secrets {
             let own = self.registry.lister().lookup("", "nodes", "", node.unwrap_or_default()).await?;
             if !own.is_some_and(|own| has_certificates(&own)) {
-                let why = format!(
+                let message = format!(
                     "this node gets no certificates of gateways; see the label {GATEWAY_CERTIFICATES}"
                 );
-                return Err(Status::forbidden("", "secrets", "", why));
+                return Err(Status::forbidden("", "secrets", "", message));
             }
         }
         let plain = reads_pods.then(|| for_plain_json(parts));
@@ -68,7 +68,7 @@ impl HandlerChain {
             let own = relations.as_ref().and_then(|relations| relations.node(node.name()));
             own.is_some_and(|own| {
                 checked_revision.replace(own.revision) == Some(own.revision)
-                    || (node.is(&own) && (!needs_certificates || has_certificates(&own)))
+                    || (node.matches(&own) && (!needs_certificates || has_certificates(&own)))
             })
         };
         Body::from_stream(body.into_data_stream().take_while(move |_| future::ready(is_allowed())))
@@ -97,8 +97,8 @@ async fn redact(response: Response<Body>, is_watch: bool) -> Result<Response<Bod
         return Ok(Response::from_parts(head, redact_list(&whole).map_err(Status::internal)?.into()));
     }
     let mut rest = Vec::new();
-    let events = body.into_data_stream().map(move |piece| {
-        rest.extend_from_slice(&piece?);
+    let events = body.into_data_stream().map(move |chunk| {
+        rest.extend_from_slice(&chunk?);
         let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let events = redact_events(&rest[..whole]).map_err(axum::Error::new);
         rest.drain(..whole);
@@ -108,12 +108,12 @@ async fn redact(response: Response<Body>, is_watch: bool) -> Result<Response<Bod
 }
 
 fn redact_list(json: &[u8]) -> serde_json::Result<Vec<u8>> {
-    let mut answer: Value = serde_json::from_slice(json)?;
-    match answer.get_mut("items").and_then(Value::as_array_mut) {
+    let mut document: Value = serde_json::from_slice(json)?;
+    match document.get_mut("items").and_then(Value::as_array_mut) {
         Some(items) => items.iter_mut().try_for_each(redact_pod)?,
-        None => redact_pod(&mut answer)?,
+        None => redact_pod(&mut document)?,
     }
-    serde_json::to_vec(&answer)
+    serde_json::to_vec(&document)
 }
 
 fn redact_events(lines: &[u8]) -> serde_json::Result<Bytes> {

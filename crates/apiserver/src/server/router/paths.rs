@@ -19,26 +19,30 @@ use crate::server::health;
 use crate::server::zpages::Page;
 
 /// Where the keys are told that ServiceAccount tokens are believed by.
-const KEY_SET: &str = "/openid/v1/jwks";
+const JWKS_PATH: &str = "/openid/v1/jwks";
 
 impl HandlerChain {
     /// Answers paths that are no resources.
-    pub(super) async fn path(&self, parts: &Parts, info: &RequestInfo) -> Result<Response<Body>, Status> {
+    pub(super) async fn serve_non_resource(
+        &self,
+        parts: &Parts,
+        info: &RequestInfo,
+    ) -> Result<Response<Body>, Status> {
         let path = info.path.trim_end_matches('/');
         let read = matches!(info.method, Method::GET | Method::HEAD);
         if health::is_health_path(path) {
             let (readiness, encryption) = (&self.readiness, &self.config.encryption);
             let sources = health::Sources { readiness, encryption, kv: &*self.kv };
-            return Ok(health::answer(path, &info.query, &sources).await);
+            return Ok(health::handle(path, &info.query, &sources).await);
         }
         if path == "/openapi" || path.starts_with("/openapi/") {
             if !read {
                 return Ok(method_not_allowed());
             }
             self.registry.catch_up_definitions().await;
-            let extensions = self.aggregation.known();
+            let extensions = self.aggregation.current();
             // Boxed, since it may ask other servers.
-            return Box::pin(self.openapi.answer(path, parts, info, &self.registry, &extensions)).await;
+            return Box::pin(self.openapi.handle(path, parts, info, &self.registry, &extensions)).await;
         }
         if path == "/api" || path == "/apis" || path.starts_with("/api/") || path.starts_with("/apis/") {
             self.registry.catch_up_definitions().await;
@@ -55,9 +59,9 @@ impl HandlerChain {
                 None => !path.starts_with("/apis"),
             };
             return if info.method == Method::GET || (read && !is_routed) {
-                let extensions = self.aggregation.known();
+                let extensions = self.aggregation.current();
                 let catalog = Catalog { index: &index, extensions: &extensions };
-                self.discovery.answer(path, parts, info, catalog)
+                self.discovery.handle(path, parts, info, catalog)
             } else {
                 Err(Status::method_unknown())
             };
@@ -68,16 +72,18 @@ impl HandlerChain {
             }
             "/.well-known/openid-configuration" if read => {
                 let issuer = self.config.token_signer.issuer();
-                let about = json!({
+                let document = json!({
                     "issuer": issuer,
-                    "jwks_uri": format!("{}{KEY_SET}", issuer.trim_end_matches('/')),
+                    "jwks_uri": format!("{}{JWKS_PATH}", issuer.trim_end_matches('/')),
                     "response_types_supported": ["id_token"],
                     "subject_types_supported": ["public"],
                     "id_token_signing_alg_values_supported": self.config.token_verifier.algorithms(),
                 });
-                Ok(public(&about, "application/json"))
+                Ok(cacheable_response(&document, "application/json"))
             }
-            KEY_SET if read => Ok(public(&self.config.token_verifier.key_set(), "application/jwk-set+json")),
+            JWKS_PATH if read => {
+                Ok(cacheable_response(&self.config.token_verifier.key_set(), "application/jwk-set+json"))
+            }
             "/metrics" if read => {
                 let text = self.metrics.render(&*self.kv, self.config.other_metrics.as_ref()).await;
                 let media_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -85,9 +91,9 @@ impl HandlerChain {
             }
             "/statusz" => {
                 let page = Page::status(self.started, Timestamp::now(), &self.paths());
-                page.answer(&parts.headers, &info.query)
+                page.render(&parts.headers, &info.query)
             }
-            "/flagz" => Page::flags(&self.config).answer(&parts.headers, &info.query),
+            "/flagz" => Page::flags(&self.config).render(&parts.headers, &info.query),
             "" if read => {
                 let paths = json!({ "paths": self.paths() });
                 Ok(respond::object(StatusCode::OK, &paths, negotiate::json_format(&info.query)))
@@ -100,7 +106,7 @@ impl HandlerChain {
 
     /// What is served, for `GET /`.
     fn paths(&self) -> Vec<String> {
-        let (index, extensions) = (self.registry.resources(), self.aggregation.known());
+        let (index, extensions) = (self.registry.resources(), self.aggregation.current());
         let mut paths = health::paths(&self.config.encryption);
         for (group, versions) in discovery::groups(Catalog { index: &index, extensions: &extensions }) {
             if group.is_empty() {
@@ -121,7 +127,7 @@ impl HandlerChain {
                 "/openapi/v2",
                 "/openapi/v3",
                 "/openapi/v3/",
-                KEY_SET,
+                JWKS_PATH,
                 "/statusz",
                 "/version",
             ]
@@ -133,7 +139,7 @@ impl HandlerChain {
 }
 
 /// A document that relying parties may keep for a while (OpenID Connect Discovery).
-fn public(document: &Value, media_type: &'static str) -> Response<Body> {
+fn cacheable_response(document: &Value, media_type: &'static str) -> Response<Body> {
     let mut response = respond::with_body(StatusCode::OK, media_type, Bytes::from(document.to_string()));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));
     response

@@ -33,7 +33,7 @@ use crate::request::{Peer, RequestInfo, Verb};
 use links::Links;
 
 /// Headers that are about one connection, or about who asks.
-const KEPT_BACK: [HeaderName; 5] = [AUTHORIZATION, HOST, TE, TRAILER, TRANSFER_ENCODING];
+const STRIPPED_HEADERS: [HeaderName; 5] = [AUTHORIZATION, HOST, TE, TRAILER, TRANSFER_ENCODING];
 /// Beginning of the headers by which somebody acts for others.
 const IMPERSONATION: &str = "impersonate-";
 
@@ -52,7 +52,7 @@ const REMOTE: &str = "x-remote-";
 pub(super) struct PagePrefix(pub(super) String);
 
 /// Whether a request is to be passed on.
-pub(super) fn concerns(info: &RequestInfo) -> bool {
+pub(super) fn is_proxy_request(info: &RequestInfo) -> bool {
     info.subresource.as_deref() == Some("proxy")
         && info.group.is_empty()
         && matches!(info.plural.as_str(), "pods" | "services" | "nodes")
@@ -60,7 +60,7 @@ pub(super) fn concerns(info: &RequestInfo) -> bool {
 
 /// What a client must also be allowed to do: commands are not executed by whoever may read from a
 /// node, although a WebSocket begins with a GET, nor are volumes saved.
-pub(super) fn also_needed(info: &RequestInfo) -> Option<RequestInfo> {
+pub(super) fn extra_authorization(info: &RequestInfo) -> Option<RequestInfo> {
     let first = info.rest.first().map(String::as_str);
     let executes = info.plural == "nodes"
         && matches!(first, Some("exec" | "attach" | "portForward" | "connect" | "volumes"));
@@ -68,7 +68,7 @@ pub(super) fn also_needed(info: &RequestInfo) -> Option<RequestInfo> {
 }
 
 /// What policies and webhooks are told: `PodProxyOptions`, `ServiceProxyOptions` or `NodeProxyOptions`.
-fn told(info: &RequestInfo) -> Value {
+fn connect_options(info: &RequestInfo) -> Value {
     let kind = match info.plural.as_str() {
         "pods" => "PodProxyOptions",
         "services" => "ServiceProxyOptions",
@@ -81,41 +81,41 @@ fn told(info: &RequestInfo) -> Value {
 ///
 /// # Errors
 /// What policies and webhooks refuse, 404 for an object that is not there, 400 for a name that says no port, 503 when nobody answers.
-pub(super) async fn pass(
+pub(super) async fn serve(
     registry: &Registry,
     parts: &Parts,
     info: &RequestInfo,
     user: &UserInfo,
     body: Body,
 ) -> Result<Response<Body>, Status> {
-    let shown_at = parts.extensions.get::<PagePrefix>().map(|prefix| prefix.0.as_str());
-    let shares_origin = shown_at != Some("");
+    let page_prefix = parts.extensions.get::<PagePrefix>().map(|prefix| prefix.0.as_str());
+    let shares_origin = page_prefix != Some("");
     if shares_origin {
-        sandbox::refuse_code(parts)?;
+        sandbox::reject_same_origin_code(parts)?;
     }
-    registry.admit_connection(info, user, &told(info)).await?;
+    registry.admit_connection(info, user, &connect_options(info)).await?;
     let named = info.name.as_deref().unwrap_or_default();
-    let (scheme, name, port) = target(named).ok_or_else(|| {
+    let (scheme, name, port) = parse_target(named).ok_or_else(|| {
         Status::bad_request(format!("invalid {} request {named:?}", info.plural.trim_end_matches('s')))
     })?;
     let at = ResourcePath { namespace: info.namespace.as_deref(), ..ResourcePath::core(&info.plural) };
     let object = loopback::get(registry, at.named(name)).await?;
-    if let Some(location) = with_slash(parts, info) {
+    if let Some(location) = slash_redirect(parts, info) {
         let mut redirect = Response::new(Body::empty());
         *redirect.status_mut() = StatusCode::MOVED_PERMANENTLY;
         redirect.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(Status::internal)?);
         return Ok(redirect);
     }
     let mut links = Links {
-        prefix: shown_at.unwrap_or_else(|| prefix(parts.uri.path(), info)).to_owned(),
+        prefix: page_prefix.unwrap_or_else(|| prefix(parts.uri.path(), info)).to_owned(),
         client_host: host(parts).unwrap_or(name).to_owned(),
         server_host: None,
     };
     let stream = match info.plural.as_str() {
         "services" => {
             let namespace = info.namespace.clone().unwrap_or_default();
-            let place = ServerLocation::Service(namespace, name.to_owned(), port.to_owned());
-            registry.outbound().connect(&place).await
+            let service = ServerLocation::Service(namespace, name.to_owned(), port.to_owned());
+            registry.outbound().connect(&service).await
         }
         "pods" => {
             let (address, port) = address_of(&object, port)?;
@@ -124,25 +124,25 @@ pub(super) async fn pass(
             let node = loopback::get(registry, ResourcePath::core("nodes").named(node)).await?;
             registry.outbound().pod_connection(&node, address, port).await
         }
-        _ => registry.outbound().kubelet(&object).await,
+        _ => registry.outbound().connect_kubelet(&object).await,
     };
     let mut stream = stream.map_err(unreachable)?;
     if scheme == "https" {
-        stream = registry.outbound().encrypted(stream, name).await.map_err(unreachable)?;
+        stream = registry.outbound().tls_unverified(stream, name).await.map_err(unreachable)?;
     }
-    let answer = forward(stream, &links.client_host, &path_behind(parts, info), parts, body).await?;
-    let answer = page::rewrite(answer, links).await;
-    Ok(if shares_origin { sandbox::confine(answer) } else { answer })
+    let response = forward(stream, &links.client_host, &backend_path(parts, info), parts, body).await?;
+    let response = page::rewrite(response, links).await;
+    Ok(if shares_origin { sandbox::confine(response) } else { response })
 }
 
 /// The status of a request that nobody behind the proxy answers.
-fn unreachable(why: impl Display) -> Status {
-    Status::service_unavailable(format!("error trying to reach service: {why}"))
+fn unreachable(error: impl Display) -> Status {
+    Status::service_unavailable(format!("error trying to reach service: {error}"))
 }
 
 /// Where a request belongs that names the proxy without a slash: links of the page would be relative to the
 /// directory above. Streams stay where they are.
-fn with_slash(parts: &Parts, info: &RequestInfo) -> Option<String> {
+fn slash_redirect(parts: &Parts, info: &RequestInfo) -> Option<String> {
     let is_read = matches!(parts.method, Method::GET | Method::HEAD) && !parts.headers.contains_key(UPGRADE);
     let path = parts.uri.path();
     let is_bare = info.rest.iter().all(String::is_empty) && !path.ends_with('/');
@@ -158,7 +158,7 @@ fn prefix<'a>(path: &'a str, info: &RequestInfo) -> &'a str {
 }
 
 /// Path and query that the server behind the proxy gets.
-fn path_behind(parts: &Parts, info: &RequestInfo) -> String {
+fn backend_path(parts: &Parts, info: &RequestInfo) -> String {
     let rest = info.rest.iter().map(|part| percent_encoding::utf8_percent_encode(part, SEGMENT).to_string());
     let mut path = format!("/{}", rest.collect::<Vec<_>>().join("/"));
     if parts.uri.path().ends_with('/') && !path.ends_with('/') {
@@ -177,7 +177,7 @@ fn host(parts: &Parts) -> Option<&str> {
 }
 
 /// How the server behind the proxy is told of its client.
-fn forwarded(parts: &Parts, host: &str) -> HeaderMap {
+fn x_forwarded_headers(parts: &Parts, host: &str) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let mut add = |name, value: String| {
         if let Ok(value) = HeaderValue::try_from(value) {
@@ -224,7 +224,7 @@ pub(super) async fn delegate(
     let Some(server) = extension.server.as_ref().filter(|_| extension.is_available) else {
         return Ok(respond::text(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n"));
     };
-    sandbox::refuse_code(parts)?;
+    sandbox::reject_same_origin_code(parts)?;
     let mut request = Request::new(body);
     *request.method_mut() = parts.method.clone();
     let path = parts.uri.path();
@@ -232,13 +232,13 @@ pub(super) async fn delegate(
     let uri = if path.starts_with("/openapi/") { path.parse().ok() } else { None };
     *request.uri_mut() = uri.unwrap_or_else(|| parts.uri.clone());
     *request.headers_mut() = forwarded_headers(&parts.headers);
-    request.headers_mut().extend(identity(user));
-    let answer = registry.outbound().send(server, request).await.map_err(unreachable)?;
-    Ok(sandbox::confine(upgraded(parts, answer)))
+    request.headers_mut().extend(identity_headers(user));
+    let response = registry.outbound().send(server, request).await.map_err(unreachable)?;
+    Ok(sandbox::confine(relay_response(parts, response)))
 }
 
 /// How extension servers are told who asks.
-fn identity(user: &UserInfo) -> HeaderMap {
+fn identity_headers(user: &UserInfo) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let mut add = |name: String, value: &str| {
         // Names and groups are text; what no header can carry is left out, which gives no rights.
@@ -274,7 +274,7 @@ const SEGMENT: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS
     .add(b'?');
 
 /// Scheme, name and port of `[scheme:]name[:port]`.
-fn target(text: &str) -> Option<(&str, &str, &str)> {
+fn parse_target(text: &str) -> Option<(&str, &str, &str)> {
     let parts: Vec<&str> = text.split(':').collect();
     match parts[..] {
         [name] => Some(("", name, "")),
@@ -318,18 +318,18 @@ async fn forward(
     let mut request = Request::new(body);
     (*request.method_mut(), *request.uri_mut()) = (parts.method.clone(), uri);
     *request.headers_mut() = forwarded_headers(&parts.headers);
-    request.headers_mut().extend(forwarded(parts, host));
+    request.headers_mut().extend(x_forwarded_headers(parts, host));
     request.headers_mut().insert(HOST, host.parse().map_err(unreachable)?);
-    let answer = sender.send_request(request).await.map_err(unreachable)?;
-    Ok(upgraded(parts, answer))
+    let response = sender.send_request(request).await.map_err(unreachable)?;
+    Ok(relay_response(parts, response))
 }
 
 /// The answer for the client; where both change protocols, their streams are joined.
-pub(super) fn upgraded(parts: &Parts, mut answer: Response<Incoming>) -> Response<Body> {
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS
+pub(super) fn relay_response(parts: &Parts, mut response: Response<Incoming>) -> Response<Body> {
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS
         && let Some(client) = parts.extensions.get::<OnUpgrade>().cloned()
     {
-        let server = hyper::upgrade::on(&mut answer);
+        let server = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
@@ -338,7 +338,7 @@ pub(super) fn upgraded(parts: &Parts, mut answer: Response<Incoming>) -> Respons
             }
         });
     }
-    answer.map(Body::new)
+    response.map(Body::new)
 }
 
 /// The headers that the other side gets.
@@ -346,9 +346,9 @@ pub(super) fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
     let is_upgrade = headers.contains_key(UPGRADE);
     let mut kept = headers.clone();
     for name in headers.keys() {
-        let of_connection = !is_upgrade && (name == CONNECTION || name == "keep-alive");
-        let of_identity = [IMPERSONATION, REMOTE].iter().any(|start| name.as_str().starts_with(start));
-        if KEPT_BACK.contains(name) || of_connection || of_identity {
+        let is_hop_by_hop = !is_upgrade && (name == CONNECTION || name == "keep-alive");
+        let is_identity = [IMPERSONATION, REMOTE].iter().any(|start| name.as_str().starts_with(start));
+        if STRIPPED_HEADERS.contains(name) || is_hop_by_hop || is_identity {
             kept.remove(name);
         }
     }
@@ -362,10 +362,13 @@ mod tests {
 
     #[test]
     fn names_may_say_scheme_and_port() {
-        assert_eq!(target("web"), Some(("", "web", "")));
-        assert_eq!(target("web:80"), Some(("", "web", "80")));
-        assert_eq!(target("https:web:"), Some(("https", "web", "")));
-        assert_eq!((target("ftp:web:21"), target(":80"), target("a:b:c:d")), (None, None, None));
+        assert_eq!(parse_target("web"), Some(("", "web", "")));
+        assert_eq!(parse_target("web:80"), Some(("", "web", "80")));
+        assert_eq!(parse_target("https:web:"), Some(("https", "web", "")));
+        assert_eq!(
+            (parse_target("ftp:web:21"), parse_target(":80"), parse_target("a:b:c:d")),
+            (None, None, None)
+        );
     }
 
     #[test]
@@ -379,8 +382,8 @@ mod tests {
             let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
             (
                 prefix(parts.uri.path(), &info).to_owned(),
-                with_slash(&parts, &info),
-                path_behind(&parts, &info),
+                slash_redirect(&parts, &info),
+                backend_path(&parts, &info),
             )
         };
         let (web, node) = ("/api/v1/namespaces/a/pods/http:web:80/proxy", "/api/v1/nodes/n/proxy");
@@ -412,7 +415,7 @@ mod tests {
     fn extension_servers_are_told_who_asks() {
         let mut user = UserInfo::new("ann", ["a", "b"]);
         user.extra.insert("example.com/scope".into(), vec!["x".into()]);
-        let headers = identity(&user);
+        let headers = identity_headers(&user);
         assert_eq!(headers["x-remote-user"], "ann");
         assert_eq!(headers.get_all("x-remote-group").iter().count(), 3, "and authenticated");
         assert_eq!(headers["x-remote-extra-example.com%2fscope"], "x");

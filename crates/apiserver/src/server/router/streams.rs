@@ -11,7 +11,7 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use serde_json::{Value, json};
 
-use super::proxy::{forwarded_headers, upgraded};
+use super::proxy::{forwarded_headers, relay_response};
 use crate::endpoints::virtual_resources;
 use crate::loopback::{self, ResourcePath};
 use crate::outbound::kubelet;
@@ -25,7 +25,7 @@ const STREAMS: [(&str, bool, &str); 4] =
     [("stdin", false, "input"), ("stdout", true, "output"), ("stderr", true, "error"), ("tty", false, "tty")];
 
 /// Whether a request is for such a stream.
-pub(super) fn concerns(info: &RequestInfo) -> bool {
+pub(super) fn is_stream_request(info: &RequestInfo) -> bool {
     info.group.is_empty()
         && info.plural == "pods"
         && matches!(info.subresource.as_deref(), Some("exec" | "attach" | "portforward"))
@@ -33,35 +33,35 @@ pub(super) fn concerns(info: &RequestInfo) -> bool {
 
 /// What a client must also be allowed to do: a WebSocket begins with a GET, and reading is not what
 /// it is for (kube-apiserver's AuthorizePodWebsocketUpgradeCreatePermission, since 1.35).
-pub(super) fn also_needed(info: &RequestInfo) -> Option<RequestInfo> {
+pub(super) fn extra_authorization(info: &RequestInfo) -> Option<RequestInfo> {
     (info.verb == Verb::Get).then(|| RequestInfo { verb: Verb::Create, ..info.clone() })
 }
 
 /// What policies and webhooks are told: `PodExecOptions`, `PodAttachOptions` or
 /// `PodPortForwardOptions`.
-fn told(info: &RequestInfo, raw: &str) -> Value {
-    let mut told = json!({"apiVersion": "v1"});
+fn connect_options(info: &RequestInfo, raw_query: &str) -> Value {
+    let mut object = json!({"apiVersion": "v1"});
     if info.subresource.as_deref() == Some("portforward") {
         let ports = info.query.all("ports").flat_map(|ports| ports.split(','));
-        told["ports"] = ports.filter_map(|port| port.parse::<i32>().ok()).collect();
-        told["kind"] = json!("PodPortForwardOptions");
-        return told;
+        object["ports"] = ports.filter_map(|port| port.parse::<i32>().ok()).collect();
+        object["kind"] = json!("PodPortForwardOptions");
+        return object;
     }
     for (key, default, _) in STREAMS {
         if info.query.flag(key).unwrap_or(default) {
-            told[key] = json!(true);
+            object[key] = json!(true);
         }
     }
     if let Some(container) = info.query.non_empty("container") {
-        told["container"] = json!(container);
+        object["container"] = json!(container);
     }
     let is_exec = info.subresource.as_deref() == Some("exec");
     if is_exec {
-        let words = form_urlencoded::parse(raw.as_bytes()).filter(|(key, _)| key == "command");
-        told["command"] = words.map(|(_, word)| word).collect();
+        let words = form_urlencoded::parse(raw_query.as_bytes()).filter(|(key, _)| key == "command");
+        object["command"] = words.map(|(_, word)| word).collect();
     }
-    told["kind"] = json!(if is_exec { "PodExecOptions" } else { "PodAttachOptions" });
-    told
+    object["kind"] = json!(if is_exec { "PodExecOptions" } else { "PodAttachOptions" });
+    object
 }
 
 /// Leads a client to the kubelet.
@@ -82,8 +82,10 @@ pub(super) async fn open(
     let namespace = info.namespace.as_deref().unwrap_or_default();
     let name = info.name.as_deref().unwrap_or_default();
     let pod = loopback::get(registry, ResourcePath::core("pods").within(namespace).named(name)).await?;
-    registry.admit_connection(info, user, &told(info, parts.uri.query().unwrap_or_default())).await?;
-    let path = path(&pod, info, parts.uri.query().unwrap_or_default())?;
+    registry
+        .admit_connection(info, user, &connect_options(info, parts.uri.query().unwrap_or_default()))
+        .await?;
+    let path = kubelet_path(&pod, info, parts.uri.query().unwrap_or_default())?;
     let node = pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
     if node.is_empty() {
         return Err(Status::bad_request(format!("pod {name} does not have a host assigned")));
@@ -94,23 +96,24 @@ pub(super) async fn open(
     if parts.extensions.get::<OnUpgrade>().is_none() {
         return Err(Status::bad_request("this connection cannot be upgraded: use HTTP/1.1 over a socket"));
     }
-    let endpoint =
-        kubelet::Endpoint::of(&loopback::get(registry, ResourcePath::core("nodes").named(node)).await?)?;
+    let endpoint = kubelet::Endpoint::from_node(
+        &loopback::get(registry, ResourcePath::core("nodes").named(node)).await?,
+    )?;
     let mut request = Request::builder().method(parts.method.clone()).uri(&path);
     if let Some(headers) = request.headers_mut() {
         *headers = forwarded_headers(&parts.headers);
     }
-    let answer = kubelet::send(&config.kubelets, &endpoint, request).await?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+    let response = kubelet::send(&config.kubelets, &endpoint, request).await?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         // As an object: kubectl takes a sentence with a colon in it for YAML, and shows nothing.
-        return Err(kubelet::failure(answer, "pods", name).await);
+        return Err(kubelet::error_status(response, "pods", name).await);
     }
-    Ok(upgraded(parts, answer))
+    Ok(relay_response(parts, response))
 }
 
 /// Where the kubelet has the stream. The words of a command are taken from the raw query, which may
 /// have more parameters than others' requests.
-fn path(pod: &Value, info: &RequestInfo, raw: &str) -> Result<String, Status> {
+fn kubelet_path(pod: &Value, info: &RequestInfo, raw_query: &str) -> Result<String, Status> {
     let (namespace, name) = (meta::namespace(pod), meta::name(pod));
     let query = &info.query;
     if info.subresource.as_deref() == Some("portforward") {
@@ -121,11 +124,11 @@ fn path(pod: &Value, info: &RequestInfo, raw: &str) -> Result<String, Status> {
     }
     let container = virtual_resources::container_of(pod, query.non_empty("container"))?;
     let is_exec = info.subresource.as_deref() == Some("exec");
-    let (kind, words) = if is_exec { ("exec", raw) } else { ("attach", "") };
-    Ok(format!("/{kind}/{namespace}/{name}/{container}?{}", options(query, words)))
+    let (kind, words) = if is_exec { ("exec", raw_query) } else { ("attach", "") };
+    Ok(format!("/{kind}/{namespace}/{name}/{container}?{}", kubelet_query(query, words)))
 }
 
-fn options(query: &Query, words: &str) -> String {
+fn kubelet_query(query: &Query, words: &str) -> String {
     let mut out = form_urlencoded::Serializer::new(String::new());
     for (key, default, passed) in STREAMS {
         if query.flag(key).unwrap_or(default) {
@@ -146,7 +149,7 @@ mod tests {
             json!({"metadata": {"name": "p", "namespace": "a"}, "spec": {"containers": [{"name": "c"}]}});
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let path = format!("/api/v1/namespaces/a/pods/p/{path}");
-        super::path(&pod, &RequestInfo::parse(&Method::POST, &path, Some(query)), query).unwrap()
+        super::kubelet_path(&pod, &RequestInfo::parse(&Method::POST, &path, Some(query)), query).unwrap()
     }
 
     #[test]
@@ -165,21 +168,21 @@ mod tests {
 
     #[test]
     fn policies_are_told_what_is_wanted() {
-        let told = |query: &str| {
+        let object = |query: &str| {
             let path = "/api/v1/namespaces/a/pods/p/exec";
-            super::told(&RequestInfo::parse(&Method::POST, path, Some(query)), query)
+            super::connect_options(&RequestInfo::parse(&Method::POST, path, Some(query)), query)
         };
         let expected = json!({"apiVersion": "v1", "kind": "PodExecOptions", "container": "c", "stdout": true,
             "command": ["rm", "-r"]});
-        assert_eq!(told("container=c&stderr=false&command=rm&command=-r"), expected);
+        assert_eq!(object("container=c&stderr=false&command=rm&command=-r"), expected);
     }
 
     #[test]
     fn a_websocket_needs_more_than_reading() {
         let verb = |method| {
             let info = RequestInfo::parse(&method, "/api/v1/namespaces/a/pods/p/exec", None);
-            assert!(concerns(&info));
-            also_needed(&info).map(|info| info.verb)
+            assert!(is_stream_request(&info));
+            extra_authorization(&info).map(|info| info.verb)
         };
         assert_eq!((verb(Method::GET), verb(Method::POST)), (Some(Verb::Create), None));
     }

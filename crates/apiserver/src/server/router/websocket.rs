@@ -28,7 +28,7 @@ const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 const MESSAGE_BYTES_MAX: usize = 4096;
 /// How long a watch with the parameter `as` rests after it has sent. Its events are rendered for one client each, which
 /// costs less for many at once, and a person sees no more than this.
-const SHAPED_PAUSE: Duration = Duration::from_millis(200);
+const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// It does not rest after so many bytes, since more are probably waiting.
 const BACKLOG_BYTES: usize = 60 * 1024;
 
@@ -59,37 +59,38 @@ pub(super) fn restore_headers(parts: &mut Parts, info: &RequestInfo) {
 pub(super) async fn upgrade_if_requested(
     parts: &Parts,
     info: &RequestInfo,
-    answer: Response<Body>,
+    response: Response<Body>,
 ) -> Response<Body> {
     let upgrade = parts.headers.get(UPGRADE);
-    let is_asked = upgrade.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    let form = answer.headers().get(CONTENT_TYPE).map(|form| form.as_bytes()).unwrap_or_default();
-    let is_watch = info.verb == Verb::Watch && form.starts_with(b"application/json");
+    let is_requested = upgrade.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    let content_type =
+        response.headers().get(CONTENT_TYPE).map(|content_type| content_type.as_bytes()).unwrap_or_default();
+    let is_watch = info.verb == Verb::Watch && content_type.starts_with(b"application/json");
     let is_log = info.group.is_empty() && info.plural == "pods" && info.subresource.as_deref() == Some("log");
-    if !is_asked || answer.status() != StatusCode::OK || !(is_watch || is_log) {
-        return answer;
+    if !is_requested || response.status() != StatusCode::OK || !(is_watch || is_log) {
+        return response;
     }
     match WebSocketUpgrade::from_request_parts(&mut parts.clone(), &()).await {
         Ok(upgrade) => {
-            let body = answer.into_body();
-            let pause = info.query.non_empty("as").filter(|_| is_watch).map(|_| SHAPED_PAUSE);
+            let body = response.into_body();
+            let delay = info.query.non_empty("as").filter(|_| is_watch).map(|_| BATCH_DELAY);
             let upgrade = upgrade.read_buffer_size(MESSAGE_BYTES_MAX).max_message_size(MESSAGE_BYTES_MAX);
             upgrade
                 .max_frame_size(MESSAGE_BYTES_MAX)
                 .protocols([BINARY, BASE64])
-                .on_upgrade(move |socket| send(socket, body, is_watch, pause))
+                .on_upgrade(move |socket| send(socket, body, is_watch, delay))
         }
-        Err(refused) => refused.into_response(),
+        Err(rejection) => rejection.into_response(),
     }
 }
 
 /// Sends the answer until it ends or the client goes, with `pause` after all that was there.
-async fn send(mut socket: WebSocket, body: Body, is_watch: bool, pause: Option<Duration>) {
+async fn send(mut socket: WebSocket, body: Body, is_watch: bool, delay: Option<Duration>) {
     let in_base64 = socket.protocol().is_some_and(|chosen| chosen == BASE64);
     let mut body = body.into_data_stream();
-    let mut rest = BytesMut::new();
+    let mut buffer = BytesMut::new();
     // An empty message tells that the log has been opened, however long it says nothing.
-    let mut messages = if is_watch { Vec::new() } else { vec![piece(Bytes::new(), in_base64)] };
+    let mut messages = if is_watch { Vec::new() } else { vec![log_message(Bytes::new(), in_base64)] };
     let mut resumes = Instant::now();
     loop {
         for message in messages.drain(..) {
@@ -101,21 +102,21 @@ async fn send(mut socket: WebSocket, body: Body, is_watch: bool, pause: Option<D
             return;
         }
         let next = tokio::select! {
-            next = async { rest_until(resumes).await; body.next().await } => next,
-            said = socket.recv() => match said {
+            next = async { wait_until(resumes).await; body.next().await } => next,
+            incoming = socket.recv() => match incoming {
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                 Some(Ok(_)) => continue,
             },
         };
         let Some(Ok(bytes)) = next else { break };
-        if let Some(pause) = pause.filter(|_| bytes.len() < BACKLOG_BYTES) {
-            resumes = Instant::now() + pause;
+        if let Some(delay) = delay.filter(|_| bytes.len() < BACKLOG_BYTES) {
+            resumes = Instant::now() + delay;
         }
         if is_watch {
-            rest.extend_from_slice(&bytes);
-            messages.extend(events(&mut rest));
+            buffer.extend_from_slice(&bytes);
+            messages.extend(take_events(&mut buffer));
         } else {
-            messages.push(piece(bytes, in_base64));
+            messages.push(log_message(bytes, in_base64));
         }
     }
     // Who has gone already need not be told.
@@ -123,21 +124,21 @@ async fn send(mut socket: WebSocket, body: Body, is_watch: bool, pause: Option<D
 }
 
 /// A timer would round a time that has passed up to its next tick.
-async fn rest_until(time: Instant) {
+async fn wait_until(time: Instant) {
     if time > Instant::now() {
         tokio::time::sleep_until(time).await;
     }
 }
 
-fn piece(bytes: Bytes, in_base64: bool) -> Message {
+fn log_message(bytes: Bytes, in_base64: bool) -> Message {
     if in_base64 { Message::Text(STANDARD.encode(bytes).into()) } else { Message::Binary(bytes) }
 }
 
 /// Takes the events that are complete: each is a line.
-fn events(rest: &mut BytesMut) -> Vec<Message> {
+fn take_events(buffer: &mut BytesMut) -> Vec<Message> {
     let mut events = Vec::new();
-    while let Some(end) = memchr::memchr(b'\n', rest) {
-        let line = rest.split_to(end + 1).freeze();
+    while let Some(end) = memchr::memchr(b'\n', buffer) {
+        let line = buffer.split_to(end + 1).freeze();
         events.extend(Utf8Bytes::try_from(line).ok().map(Message::Text));
     }
     events
@@ -149,11 +150,11 @@ mod tests {
 
     #[test]
     fn each_event_is_a_message_however_its_bytes_come() {
-        let mut rest = BytesMut::from("{\"a\":1}\n{\"b\"");
-        assert_eq!(events(&mut rest), [Message::Text("{\"a\":1}\n".into())]);
-        rest.extend_from_slice(b":2}\n");
-        assert_eq!(events(&mut rest), [Message::Text("{\"b\":2}\n".into())]);
-        assert!(events(&mut rest).is_empty());
+        let mut buffer = BytesMut::from("{\"a\":1}\n{\"b\"");
+        assert_eq!(take_events(&mut buffer), [Message::Text("{\"a\":1}\n".into())]);
+        buffer.extend_from_slice(b":2}\n");
+        assert_eq!(take_events(&mut buffer), [Message::Text("{\"b\":2}\n".into())]);
+        assert!(take_events(&mut buffer).is_empty());
     }
 
     #[test]
@@ -170,7 +171,7 @@ mod tests {
     #[test]
     fn logs_are_bytes_or_base64() {
         let bytes = Bytes::from_static(b"hi\n");
-        assert_eq!(piece(bytes.clone(), false), Message::Binary(bytes.clone()));
-        assert_eq!(piece(bytes, true), Message::Text("aGkK".into()));
+        assert_eq!(log_message(bytes.clone(), false), Message::Binary(bytes.clone()));
+        assert_eq!(log_message(bytes, true), Message::Text("aGkK".into()));
     }
 }

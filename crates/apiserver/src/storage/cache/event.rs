@@ -59,7 +59,7 @@ pub(crate) struct Event {
     pub(crate) new: Option<Arc<Object>>,
     /// The object before the change; `None` when it is new.
     pub(crate) old: Option<Arc<Object>>,
-    gone: OnceLock<(Bytes, Bytes)>,
+    deleted: OnceLock<(Bytes, Bytes)>,
     protobuf: OnceLock<(EventType, Option<Bytes>)>,
 }
 
@@ -71,7 +71,7 @@ impl Event {
         new: Option<Arc<Object>>,
         old: Option<Arc<Object>>,
     ) -> Self {
-        Self { sequence, revision, new, old, gone: OnceLock::new(), protobuf: OnceLock::new() }
+        Self { sequence, revision, new, old, deleted: OnceLock::new(), protobuf: OnceLock::new() }
     }
 
     /// Bytes that the ring accounts for the event: its new version, or the old one when
@@ -82,39 +82,39 @@ impl Event {
 
     /// What a watch that sees the new and the old version as `matches` says must be told:
     /// the type of the event, or nothing.
-    pub(crate) fn change_for(&self, matches: impl Fn(&Object) -> bool) -> Option<EventType> {
+    pub(crate) fn type_for(&self, matches: impl Fn(&Object) -> bool) -> Option<EventType> {
         let before = self.old.as_deref().is_some_and(&matches);
         EventType::of_change(before, self.new.as_deref().is_some_and(&matches))
     }
 
     /// The object that an event of type `change` shows: the new version, or the last one
     /// under the revision of the change when it is gone.
-    pub(crate) fn body(&self, change: EventType) -> Bytes {
-        match (change, &self.new) {
+    pub(crate) fn body(&self, event_type: EventType) -> Bytes {
+        match (event_type, &self.new) {
             (EventType::Added | EventType::Modified, Some(new)) => new.body(),
-            _ => self.gone().0.clone(),
+            _ => self.deleted().0.clone(),
         }
     }
 
     /// The frame of an event of type `change`.
-    pub(crate) fn frame(&self, change: EventType) -> Bytes {
-        match (change, &self.new) {
-            (EventType::Added | EventType::Modified, Some(new)) => new.frame(change),
-            _ => self.gone().1.clone(),
+    pub(crate) fn frame(&self, event_type: EventType) -> Bytes {
+        match (event_type, &self.new) {
+            (EventType::Added | EventType::Modified, Some(new)) => new.frame(event_type),
+            _ => self.deleted().1.clone(),
         }
     }
 
     /// The protobuf frame of an event of type `change`. The first one that is asked for is kept
     /// for every later watch, nearly all of which see the same type; it is smaller than the JSON
     /// that the ring accounts for. `None` when the object has no protobuf form.
-    pub(crate) fn protobuf_frame(&self, change: EventType) -> Option<Bytes> {
-        let make = || protobuf_frame_of(change, &self.body(change));
-        let (kept, frame) = self.protobuf.get_or_init(|| (change, make()));
-        if *kept == change { frame.clone() } else { make() }
+    pub(crate) fn protobuf_frame(&self, event_type: EventType) -> Option<Bytes> {
+        let make = || protobuf_frame_of(event_type, &self.body(event_type));
+        let (cached_type, frame) = self.protobuf.get_or_init(|| (event_type, make()));
+        if *cached_type == event_type { frame.clone() } else { make() }
     }
 
-    fn gone(&self) -> &(Bytes, Bytes) {
-        self.gone.get_or_init(|| {
+    fn deleted(&self) -> &(Bytes, Bytes) {
+        self.deleted.get_or_init(|| {
             let body = self.old.as_ref().map(|old| old.body_at(self.revision)).unwrap_or_default();
             let frame = frame_of(EventType::Deleted, &body);
             (body, frame)

@@ -23,7 +23,7 @@ use crate::storage::error::StorageError;
 use crate::storage::key;
 
 /// How long a lost watch of the store rests before it is opened again, in milliseconds.
-const REOPEN_PAUSE_MS: u64 = 50;
+const REWATCH_DELAY_MS: u64 = 50;
 
 /// Everything that API servers keep in the store lies below this prefix.
 const OUR_KEYS: &[u8] = b"/coracle/";
@@ -33,14 +33,14 @@ const WATCH_GROUP: u64 = u64::MAX;
 
 /// How often the watch is asked for progress while a reader waits, in milliseconds: a store
 /// that is busy with older changes does not answer.
-const PROGRESS_EVERY_MS: u64 = 100;
+const PROGRESS_INTERVAL_MS: u64 = 100;
 
 /// How long a reader waits for changes of ours that are on their way, in milliseconds, where
 /// the watch cannot tell whether there are any.
 const EVENTS_WAIT_MS: u64 = 25;
 
 /// How often a reader tries to fill a cache that is closed under it or overtaken by changes.
-const FILL_ATTEMPTS_MAX: usize = 3;
+const LOAD_ATTEMPTS_MAX: usize = 3;
 
 /// The caches of all kinds; clones share them.
 #[derive(Clone)]
@@ -75,7 +75,7 @@ impl Caches {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => {}
-                () = caches.follow(stream) => {}
+                () = caches.run(stream) => {}
             }
             caches.close_all();
         });
@@ -86,19 +86,19 @@ impl Caches {
     ///
     /// # Errors
     /// When the store does not answer while it fills.
-    pub(crate) async fn kind<C: Codec>(&self, kind: &Arc<C>) -> Result<Arc<KindCache>, StorageError> {
-        if let Some(cache) = self.ready(kind.path()) {
+    pub(crate) async fn get_or_load<C: Codec>(&self, kind: &Arc<C>) -> Result<Arc<KindCache>, StorageError> {
+        if let Some(cache) = self.get_if_ready(kind.path()) {
             return Ok(cache);
         }
         // Boxed, since it happens once for each kind, and every request would have to have room for it.
-        Box::pin(self.filled(kind.clone())).await
+        Box::pin(self.load(kind.clone())).await
     }
 
-    async fn filled(&self, kind: Arc<dyn Codec>) -> Result<Arc<KindCache>, StorageError> {
+    async fn load(&self, kind: Arc<dyn Codec>) -> Result<Arc<KindCache>, StorageError> {
         let mut failure = coracle_store::Error::Closed;
-        for _ in 0..FILL_ATTEMPTS_MAX {
-            let known = self.0.kinds.read().get(kind.path()).cloned();
-            let cache = known.unwrap_or_else(|| self.insert(&kind));
+        for _ in 0..LOAD_ATTEMPTS_MAX {
+            let existing = self.0.kinds.read().get(kind.path()).cloned();
+            let cache = existing.unwrap_or_else(|| self.insert(&kind));
             if cache.is_ready() {
                 return Ok(cache);
             }
@@ -112,7 +112,7 @@ impl Caches {
     }
 
     /// The cache of a kind if it is filled already.
-    pub(crate) fn ready(&self, path: &str) -> Option<Arc<KindCache>> {
+    pub(crate) fn get_if_ready(&self, path: &str) -> Option<Arc<KindCache>> {
         self.0.kinds.read().get(path).filter(|cache| cache.is_ready()).cloned()
     }
 
@@ -126,7 +126,7 @@ impl Caches {
     }
 
     /// Forgets a kind; its watches end and the next reader fills a new cache.
-    pub(crate) fn forget(&self, path: &str) {
+    pub(crate) fn invalidate(&self, path: &str) {
         let cache = self.0.kinds.write().remove(path);
         if let Some(cache) = cache {
             cache.close();
@@ -140,34 +140,34 @@ impl Caches {
 
     /// Waits until every cache is complete up to `revision`; false when that takes longer
     /// than `patience`, or may never come about although the store has that revision.
-    pub(crate) async fn reach(&self, revision: i64, patience: Duration) -> bool {
+    pub(crate) async fn wait_for_revision(&self, revision: i64, timeout: Duration) -> bool {
         // Hardly anybody has to wait; who does can afford a box.
-        self.progress() >= revision || Box::pin(self.wait_for(revision, patience)).await
+        self.progress() >= revision || Box::pin(self.wait_for(revision, timeout)).await
     }
 
-    async fn wait_for(&self, revision: i64, patience: Duration) -> bool {
+    async fn wait_for(&self, revision: i64, timeout: Duration) -> bool {
         let mut progress = self.0.progress.subscribe();
         let reached = progress.wait_for(|at| *at >= revision);
         let waited = match self.0.kv.tracking() {
-            Tracking::Everything => tokio::time::timeout(patience, reached).await,
+            Tracking::Everything => tokio::time::timeout(timeout, reached).await,
             Tracking::Reads => {
-                let patience = patience.min(Duration::from_millis(EVENTS_WAIT_MS));
-                tokio::time::timeout(patience, reached).await
+                let timeout = timeout.min(Duration::from_millis(EVENTS_WAIT_MS));
+                tokio::time::timeout(timeout, reached).await
             }
             Tracking::Progress => tokio::select! {
-                waited = tokio::time::timeout(patience, reached) => waited,
-                never = self.ask_for_progress() => match never {},
+                waited = tokio::time::timeout(timeout, reached) => waited,
+                never = self.request_progress() => match never {},
             },
         };
         matches!(waited, Ok(Ok(_)))
     }
 
     /// Asks the watch how far it is, again and again.
-    async fn ask_for_progress(&self) -> std::convert::Infallible {
+    async fn request_progress(&self) -> std::convert::Infallible {
         loop {
             // A store that does not answer shows as progress that does not come.
             let _ = self.0.kv.watch_progress(WATCH_GROUP).await;
-            tokio::time::sleep(Duration::from_millis(PROGRESS_EVERY_MS)).await;
+            tokio::time::sleep(Duration::from_millis(PROGRESS_INTERVAL_MS)).await;
         }
     }
 
@@ -205,7 +205,7 @@ impl Caches {
 
     /// Follows the store for ever; a lost watch goes on where it ended, and where that is
     /// no longer possible all caches start afresh.
-    async fn follow(&self, mut stream: WatchStream) {
+    async fn run(&self, mut stream: WatchStream) {
         loop {
             match stream.recv().await {
                 Some(Ok(WatchMessage::Events { revision, events })) => self.dispatch(revision, events),
@@ -221,7 +221,7 @@ impl Caches {
 
     async fn reopen(&self) -> WatchStream {
         loop {
-            tokio::time::sleep(Duration::from_millis(REOPEN_PAUSE_MS)).await;
+            tokio::time::sleep(Duration::from_millis(REWATCH_DELAY_MS)).await;
             let opened = match self.watch_after(self.progress()).await {
                 Err(coracle_store::Error::Compacted { .. }) => self.open().await,
                 other => other,

@@ -108,7 +108,7 @@ impl Subscription {
     }
 
     /// An event that is there already.
-    pub(crate) fn ready(&mut self) -> Option<Arc<Event>> {
+    pub(crate) fn try_recv(&mut self) -> Option<Arc<Event>> {
         self.queue.try_recv().ok()
     }
 }
@@ -185,12 +185,12 @@ impl KindCache {
         if !matches!(state.phase, Phase::Ready) {
             return Attached::Closed;
         }
-        let Some(past) = state.ring.from(resume) else {
+        let Some(history) = state.ring.events_after(resume) else {
             return Attached::TooOld { floor: state.ring.floor() };
         };
         let mut backlog: Vec<Arc<Event>> = Vec::new();
         let mut behind = false;
-        for event in past.filter(|event| concerns(event, scope)) {
+        for event in history.filter(|event| is_in_scope(event, scope)) {
             if backlog.len() == BACKLOG_EVENTS_MAX {
                 behind = true;
                 break;
@@ -227,7 +227,7 @@ impl KindCache {
         // Only the feed applies, so the phase can only turn to `Closed` in between; and
         // decoding outside of the lock keeps readers going.
         let decoded: Vec<Decoded> = events.into_iter().filter_map(|event| self.decode_event(event)).collect();
-        self.state.write().change(revision, decoded);
+        self.state.write().apply(revision, decoded);
     }
 
     /// Puts the cache out of use; its watches end.
@@ -247,8 +247,8 @@ impl KindCache {
     }
 
     async fn fill(&self, kv: &dyn Kv) -> Result<(), coracle_store::Error> {
-        self.begin()?;
-        let unfinished = Unfinished(self);
+        self.begin_load()?;
+        let guard = LoadGuard(self);
         let mut objects = BTreeMap::new();
         let mut range = KeyRange::prefix(self.kind.prefix().to_owned());
         let mut revision = 0;
@@ -273,11 +273,11 @@ impl KindCache {
             let Some(rest) = rest else { break };
             range = rest;
         }
-        std::mem::forget(unfinished);
-        self.finish(objects, revision)
+        std::mem::forget(guard);
+        self.finish_load(objects, revision)
     }
 
-    fn begin(&self) -> Result<(), coracle_store::Error> {
+    fn begin_load(&self) -> Result<(), coracle_store::Error> {
         let mut state = self.state.write();
         if matches!(state.phase, Phase::Closed) {
             return Err(coracle_store::Error::WatchLagging);
@@ -286,7 +286,7 @@ impl KindCache {
         Ok(())
     }
 
-    fn finish(
+    fn finish_load(
         &self,
         objects: BTreeMap<Arc<str>, Arc<Object>>,
         revision: i64,
@@ -304,7 +304,7 @@ impl KindCache {
         for (changed, events) in pending {
             if changed > revision {
                 let decoded = events.into_iter().filter_map(|event| self.decode_event(event)).collect();
-                state.change(changed, decoded);
+                state.apply(changed, decoded);
             }
         }
         state.phase = Phase::Ready;
@@ -330,8 +330,8 @@ impl KindCache {
         let tail = self.tail(&kv.key)?;
         match self.kind.decode(kv) {
             Ok((stored, attributes)) => {
-                let change = if kv.version == 1 { EventType::Added } else { EventType::Modified };
-                Some(Object::new(tail, change, &stored, kv.mod_revision, attributes))
+                let event_type = if kv.version == 1 { EventType::Added } else { EventType::Modified };
+                Some(Object::new(tail, event_type, &stored, kv.mod_revision, attributes))
             }
             Err(error) => {
                 tracing::error!(key = %String::from_utf8_lossy(&kv.key), %error, "unreadable object in the store");
@@ -347,7 +347,7 @@ struct Decoded {
 }
 
 impl State {
-    fn change(&mut self, revision: i64, changes: Vec<Decoded>) {
+    fn apply(&mut self, revision: i64, changes: Vec<Decoded>) {
         for Decoded { tail, object } in changes {
             let old = match &object {
                 Some(new) => self.objects.insert(new.tail().clone(), new.clone()),
@@ -366,9 +366,9 @@ impl State {
 }
 
 /// Turns a cache whose load was abandoned cold again.
-struct Unfinished<'a>(&'a KindCache);
+struct LoadGuard<'a>(&'a KindCache);
 
-impl Drop for Unfinished<'_> {
+impl Drop for LoadGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.write();
         if matches!(state.phase, Phase::Loading(_)) {
@@ -389,7 +389,7 @@ fn collect(
         .collect()
 }
 
-fn concerns(event: &Event, scope: &WatcherScope) -> bool {
+fn is_in_scope(event: &Event, scope: &WatcherScope) -> bool {
     let Some(object) = event.new.as_deref().or(event.old.as_deref()) else { return false };
     match scope {
         WatcherScope::All => true,

@@ -51,7 +51,7 @@ impl SelectionAttributes {
 pub(crate) struct Object {
     tail: Arc<str>,
     name_at: usize,
-    announced_as: EventType,
+    frame_type: EventType,
     frame: Bytes,
     version_at: usize,
     version_len: usize,
@@ -67,12 +67,12 @@ impl Object {
     /// its kind, and `change` the event that announces it.
     pub(crate) fn new(
         tail: Arc<str>,
-        change: EventType,
+        event_type: EventType,
         stored: &Stored,
         revision: i64,
         attributes: SelectionAttributes,
     ) -> Self {
-        let prefix = change.frame_prefix();
+        let prefix = event_type.frame_prefix();
         let mut frame = Vec::with_capacity(prefix.len() + stored.json.len() + 48);
         frame.extend_from_slice(prefix);
         let (digits_at, version_len) = stored.write_with_version(revision, &mut frame);
@@ -80,7 +80,7 @@ impl Object {
         Self {
             name_at: tail.rfind('/').map_or(0, |slash| slash + 1),
             tail,
-            announced_as: change,
+            frame_type: event_type,
             frame: Bytes::from(frame),
             version_at: digits_at - prefix.len(),
             version_len,
@@ -112,7 +112,7 @@ impl Object {
 
     /// The object as JSON, borrowed.
     pub(crate) fn json(&self) -> &[u8] {
-        let (begin, end) = (self.announced_as.frame_prefix().len(), self.frame.len() - FRAME_SUFFIX.len());
+        let (begin, end) = (self.frame_type.frame_prefix().len(), self.frame.len() - FRAME_SUFFIX.len());
         self.frame.get(begin..end).unwrap_or_default()
     }
 
@@ -140,14 +140,14 @@ impl Object {
     }
 
     /// As what this version of the object was announced.
-    pub(crate) fn announced_as(&self) -> EventType {
-        self.announced_as
+    pub(crate) fn frame_type(&self) -> EventType {
+        self.frame_type
     }
 
     /// The frame that announces this object as `change`: shared when that is what it was
     /// announced as in the first place.
-    pub(crate) fn frame(&self, change: EventType) -> Bytes {
-        if change == self.announced_as { self.frame.clone() } else { frame_of(change, self.json()) }
+    pub(crate) fn frame(&self, event_type: EventType) -> Bytes {
+        if event_type == self.frame_type { self.frame.clone() } else { frame_of(event_type, self.json()) }
     }
 
     /// The JSON of this version under another resourceVersion: what a deletion shows.
@@ -176,10 +176,10 @@ const FRAME_SUFFIX: &[u8] = b"}\n";
 const OBJECT_OVERHEAD_BYTES: usize = 256;
 
 /// A frame in protobuf; `None` when the object has no such form.
-pub(crate) fn protobuf_frame_of(change: EventType, body: &[u8]) -> Option<Bytes> {
+pub(crate) fn protobuf_frame_of(event_type: EventType, body: &[u8]) -> Option<Bytes> {
     let object: Value = serde_json::from_slice(body).ok()?;
-    match protobuf::seal(&object) {
-        Ok(sealed) => Some(protobuf::watch_event(change.as_str(), &sealed).into()),
+    match protobuf::encode_object(&object) {
+        Ok(sealed) => Some(protobuf::watch_event(event_type.as_str(), &sealed).into()),
         Err(error) => {
             tracing::error!(%error, "an object that is watched cannot be written as protobuf");
             None
@@ -188,8 +188,8 @@ pub(crate) fn protobuf_frame_of(change: EventType, body: &[u8]) -> Option<Bytes>
 }
 
 /// A frame made for one watcher.
-pub(crate) fn frame_of(change: EventType, body: &[u8]) -> Bytes {
-    let prefix = change.frame_prefix();
+pub(crate) fn frame_of(event_type: EventType, body: &[u8]) -> Bytes {
+    let prefix = event_type.frame_prefix();
     let mut frame = Vec::with_capacity(prefix.len() + body.len() + FRAME_SUFFIX.len());
     frame.extend_from_slice(prefix);
     frame.extend_from_slice(body);

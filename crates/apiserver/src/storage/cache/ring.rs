@@ -50,7 +50,7 @@ impl Ring {
     }
 
     /// The events from there on, oldest first; `None` when some of them are gone.
-    pub(crate) fn from(&self, resume: Resume) -> Option<impl Iterator<Item = &Arc<Event>>> {
+    pub(crate) fn events_after(&self, resume: Resume) -> Option<impl Iterator<Item = &Arc<Event>>> {
         let at = match resume {
             Resume::AfterRevision(revision) if revision < self.floor_revision => return None,
             Resume::AfterSequence(sequence) if sequence < self.floor_sequence => return None,
@@ -77,8 +77,8 @@ mod tests {
         }
         // Events without objects cost nothing, so all of them fit.
         assert_eq!(ring.floor(), 10);
-        assert_eq!(ring.from(Resume::AfterRevision(11)).unwrap().count(), 2);
-        assert_eq!(ring.from(Resume::AfterSequence(3)).unwrap().count(), 0);
-        assert!(ring.from(Resume::AfterRevision(9)).is_none());
+        assert_eq!(ring.events_after(Resume::AfterRevision(11)).unwrap().count(), 2);
+        assert_eq!(ring.events_after(Resume::AfterSequence(3)).unwrap().count(), 0);
+        assert!(ring.events_after(Resume::AfterRevision(9)).is_none());
     }
 }

@@ -35,18 +35,18 @@ fn events_follow_what_a_selector_saw_before_and_sees_now() {
     let (red, blue) = (object("a", 1, "red"), object("a", 2, "blue"));
     let is_red = |object: &Object| object.attributes.label("color") == Some("red");
     let turned = Event::new(1, 2, Some(blue.clone()), Some(red.clone()));
-    assert_eq!(turned.change_for(is_red), Some(EventType::Deleted));
+    assert_eq!(turned.type_for(is_red), Some(EventType::Deleted));
     let shown: Value = serde_json::from_slice(&turned.body(EventType::Deleted)).unwrap();
     assert_eq!(
         (&shown["metadata"]["labels"]["color"], &shown["metadata"]["resourceVersion"]),
         (&json!("red"), &json!("2"))
     );
     assert_eq!(
-        Event::new(2, 2, Some(red.clone()), Some(blue.clone())).change_for(is_red),
+        Event::new(2, 2, Some(red.clone()), Some(blue.clone())).type_for(is_red),
         Some(EventType::Added)
     );
-    assert_eq!(Event::new(3, 3, None, Some(blue)).change_for(is_red), None);
-    assert_eq!(Event::new(4, 3, None, Some(red)).change_for(is_red), Some(EventType::Deleted));
+    assert_eq!(Event::new(3, 3, None, Some(blue)).type_for(is_red), None);
+    assert_eq!(Event::new(4, 3, None, Some(red)).type_for(is_red), Some(EventType::Deleted));
 }
 
 #[test]

@@ -78,20 +78,20 @@ impl SealingKey {
     /// # Errors
     /// Which lengths the method takes.
     pub(super) fn new(method: Method, secret: &[u8]) -> Result<Self, KeyError> {
-        let wrong = |expected| KeyError::Length { bytes: secret.len(), expected };
+        let bad_length = |expected| KeyError::Length { bytes: secret.len(), expected };
         match method {
             Method::AesGcm => {
                 let algorithm = match secret.len() {
                     16 => &AES_128_GCM,
                     32 => &AES_256_GCM,
-                    _ => return Err(wrong("16 or 32")),
+                    _ => return Err(bad_length("16 or 32")),
                 };
                 let key = UnboundKey::new(algorithm, secret).map_err(|_| KeyError::Unusable)?;
                 Ok(Self::AesGcm(Box::new(LessSafeKey::new(key))))
             }
             Method::AesCbc => {
                 if !matches!(secret.len(), 16 | 24 | 32) {
-                    return Err(wrong("16, 24 or 32"));
+                    return Err(bad_length("16, 24 or 32"));
                 }
                 // Tags have a key of their own, made of the one that is given.
                 let given = hmac::Key::new(hmac::HMAC_SHA256, secret);
@@ -102,12 +102,12 @@ impl SealingKey {
                 })
             }
             Method::Secretbox => {
-                let cipher = XSalsa20Poly1305::new_from_slice(secret).map_err(|_| wrong("32"))?;
+                let cipher = XSalsa20Poly1305::new_from_slice(secret).map_err(|_| bad_length("32"))?;
                 Ok(Self::Secretbox(Box::new(cipher)))
             }
             Method::Seed => {
                 if secret.len() != DIGEST_BYTES {
-                    return Err(wrong("32"));
+                    return Err(bad_length("32"));
                 }
                 let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, b"coracle seed");
                 Ok(Self::Seed(Box::new(salt.extract(secret))))
@@ -116,31 +116,31 @@ impl SealingKey {
     }
 
     /// Encrypts `content`, which then opens only with the same `bound`; `None` when it is too long.
-    pub(super) fn seal(&self, content: &[u8], bound: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn seal(&self, plaintext: &[u8], aad: &[u8]) -> Option<Vec<u8>> {
         match self {
-            Self::AesGcm(key) => seal_gcm(key, content, bound),
+            Self::AesGcm(key) => seal_gcm(key, plaintext, aad),
             Self::AesCbc { secret, tags } => {
                 let iv: [u8; IV_BYTES] = rand::random();
                 let body = match secret.len() {
-                    16 => chain::<Aes128>(secret, &iv, content),
-                    24 => chain::<Aes192>(secret, &iv, content),
-                    _ => chain::<Aes256>(secret, &iv, content),
+                    16 => encrypt_cbc::<Aes128>(secret, &iv, plaintext),
+                    24 => encrypt_cbc::<Aes192>(secret, &iv, plaintext),
+                    _ => encrypt_cbc::<Aes256>(secret, &iv, plaintext),
                 }?;
                 let mut sealed = [&iv[..], &body].concat();
-                let tag = hmac::sign(tags, &[&Sha256::digest(bound), &sealed[..]].concat());
+                let tag = hmac::sign(tags, &[&Sha256::digest(aad), &sealed[..]].concat());
                 sealed.extend_from_slice(tag.as_ref());
                 Some(sealed)
             }
             Self::Secretbox(cipher) => {
                 let nonce: [u8; LONG_NONCE_BYTES] = rand::random();
                 // There is no place beside the content for what it is bound to.
-                let body = [&Sha256::digest(bound), content].concat();
+                let body = [&Sha256::digest(aad), plaintext].concat();
                 let body = cipher.encrypt(&nonce.into(), &body[..]).ok()?;
                 Some([&nonce[..], &body].concat())
             }
             Self::Seed(seed) => {
                 let salt: [u8; DIGEST_BYTES] = rand::random();
-                let body = seal_gcm(&key_of_one_value(seed, &salt)?, content, bound)?;
+                let body = seal_gcm(&derive_data_key(seed, &salt)?, plaintext, aad)?;
                 Some([&salt[..], &body].concat())
             }
         }
@@ -148,65 +148,65 @@ impl SealingKey {
 
     /// Decrypts what [`SealingKey::seal`] made; `None` when it was sealed with another key or bound to
     /// something else, or anything was changed.
-    pub(super) fn open(&self, sealed: &[u8], bound: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn open(&self, sealed: &[u8], aad: &[u8]) -> Option<Vec<u8>> {
         match self {
-            Self::AesGcm(key) => open_gcm(key, sealed, bound),
+            Self::AesGcm(key) => open_gcm(key, sealed, aad),
             Self::AesCbc { secret, tags } => {
                 let (sealed, tag) = sealed.split_at_checked(sealed.len().checked_sub(DIGEST_BYTES)?)?;
-                hmac::verify(tags, &[&Sha256::digest(bound), sealed].concat(), tag).ok()?;
+                hmac::verify(tags, &[&Sha256::digest(aad), sealed].concat(), tag).ok()?;
                 let (iv, body) = sealed.split_at_checked(IV_BYTES)?;
                 match secret.len() {
-                    16 => unchain::<Aes128>(secret, iv, body),
-                    24 => unchain::<Aes192>(secret, iv, body),
-                    _ => unchain::<Aes256>(secret, iv, body),
+                    16 => decrypt_cbc::<Aes128>(secret, iv, body),
+                    24 => decrypt_cbc::<Aes192>(secret, iv, body),
+                    _ => decrypt_cbc::<Aes256>(secret, iv, body),
                 }
             }
             Self::Secretbox(cipher) => {
                 let (nonce, body) = sealed.split_at_checked(LONG_NONCE_BYTES)?;
                 let nonce: [u8; LONG_NONCE_BYTES] = nonce.try_into().ok()?;
                 let mut body = cipher.decrypt(&nonce.into(), body).ok()?;
-                let content = body.strip_prefix(&Sha256::digest(bound)[..])?.len();
-                Some(body.split_off(body.len() - content))
+                let plaintext = body.strip_prefix(&Sha256::digest(aad)[..])?.len();
+                Some(body.split_off(body.len() - plaintext))
             }
             Self::Seed(seed) => {
                 let (salt, sealed) = sealed.split_at_checked(DIGEST_BYTES)?;
-                open_gcm(&key_of_one_value(seed, salt)?, sealed, bound)
+                open_gcm(&derive_data_key(seed, salt)?, sealed, aad)
             }
         }
     }
 }
 
-fn key_of_one_value(seed: &hkdf::Prk, salt: &[u8]) -> Option<LessSafeKey> {
+fn derive_data_key(seed: &hkdf::Prk, salt: &[u8]) -> Option<LessSafeKey> {
     let key = seed.expand(&[salt], &AES_256_GCM).ok()?.into();
     Some(LessSafeKey::new(key))
 }
 
-fn seal_gcm(key: &LessSafeKey, content: &[u8], bound: &[u8]) -> Option<Vec<u8>> {
+fn seal_gcm(key: &LessSafeKey, plaintext: &[u8], aad: &[u8]) -> Option<Vec<u8>> {
     let nonce: [u8; NONCE_LEN] = rand::random();
-    let mut body = Vec::with_capacity(content.len() + key.algorithm().tag_len());
-    body.extend_from_slice(content);
+    let mut body = Vec::with_capacity(plaintext.len() + key.algorithm().tag_len());
+    body.extend_from_slice(plaintext);
     let once = Nonce::assume_unique_for_key(nonce);
-    key.seal_in_place_append_tag(once, Aad::from(bound), &mut body).ok()?;
+    key.seal_in_place_append_tag(once, Aad::from(aad), &mut body).ok()?;
     Some([&nonce[..], &body].concat())
 }
 
-fn open_gcm(key: &LessSafeKey, sealed: &[u8], bound: &[u8]) -> Option<Vec<u8>> {
+fn open_gcm(key: &LessSafeKey, sealed: &[u8], aad: &[u8]) -> Option<Vec<u8>> {
     let (nonce, body) = sealed.split_at_checked(NONCE_LEN)?;
     let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
     let mut body = body.to_vec();
-    let length = key.open_in_place(nonce, Aad::from(bound), &mut body).ok()?.len();
+    let length = key.open_in_place(nonce, Aad::from(aad), &mut body).ok()?.len();
     body.truncate(length);
     Some(body)
 }
 
-fn chain<C>(secret: &[u8], iv: &[u8], content: &[u8]) -> Option<Vec<u8>>
+fn encrypt_cbc<C>(secret: &[u8], iv: &[u8], plaintext: &[u8]) -> Option<Vec<u8>>
 where
     C: BlockCipher + BlockEncryptMut + KeyInit,
 {
-    Some(cbc::Encryptor::<C>::new_from_slices(secret, iv).ok()?.encrypt_padded_vec_mut::<Pkcs7>(content))
+    Some(cbc::Encryptor::<C>::new_from_slices(secret, iv).ok()?.encrypt_padded_vec_mut::<Pkcs7>(plaintext))
 }
 
-fn unchain<C>(secret: &[u8], iv: &[u8], body: &[u8]) -> Option<Vec<u8>>
+fn decrypt_cbc<C>(secret: &[u8], iv: &[u8], body: &[u8]) -> Option<Vec<u8>>
 where
     C: BlockCipher + BlockDecryptMut + KeyInit,
 {

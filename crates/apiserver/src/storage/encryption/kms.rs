@@ -32,13 +32,13 @@ use super::key::{Method, SealingKey};
 use crate::storage::{self, StorageError, TxnOutcome};
 
 /// How often the plugin is asked for its key, and the store for seeds of other masters.
-pub(crate) const REFRESH_EVERY: Duration = Duration::from_secs(60);
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a new seed lies in the store before it writes: all masters have looked by then.
-const SPREAD: SignedDuration = SignedDuration::from_secs(150);
+const PROPAGATION_DELAY: SignedDuration = SignedDuration::from_secs(150);
 /// Bytes of a seed.
 const SEED_BYTES: usize = 32;
 /// The largest answer of a plugin, in bytes: 32 KiB of annotations, a sealed seed, and room.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// How long a plugin may take for an answer, unless the configuration says.
 const TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
 
@@ -66,11 +66,11 @@ pub struct ProviderError {
 #[derive(Debug, thiserror::Error)]
 enum PluginError {
     #[error("it has not answered yet")]
-    NotAsked,
+    NotPolled,
     #[error("no answer within {limit:?}")]
     Timeout { limit: Duration },
     #[error("{}: {}", .0.code(), .0.message())]
-    Refused(#[from] tonic::Status),
+    Rpc(#[from] tonic::Status),
     #[error("it speaks version {version:?}, not v2")]
     Version { version: String },
     #[error("it is not well: {healthz}")]
@@ -107,55 +107,55 @@ struct Record {
 #[derive(Clone)]
 struct Seed {
     /// Where it lies in the store.
-    place: Bytes,
+    storage_key: Bytes,
     id: u32,
     key: Arc<SealingKey>,
 }
 
 /// The seeds of one provider, and its plugin.
-pub(crate) struct Service {
+pub(crate) struct KmsProvider {
     name: String,
     timeout: Duration,
     client: KeyManagementServiceClient<Channel>,
     /// The first one writes.
     seeds: ArcSwap<Vec<Seed>>,
     /// Seeds that could not be opened, so that each is told of once.
-    refused: Mutex<BTreeSet<Bytes>>,
+    undecryptable: Mutex<BTreeSet<Bytes>>,
     /// What is wrong with the plugin.
-    trouble: Mutex<Option<PluginError>>,
+    last_error: Mutex<Option<PluginError>>,
 }
 
-impl Service {
+impl KmsProvider {
     /// The provider that the configuration describes; it is not asked yet.
     ///
     /// # Errors
     /// What cannot be followed.
     pub(super) fn new(settings: Settings) -> Result<Self, ProviderError> {
         let Settings { api_version, name, endpoint, timeout } = settings;
-        let broken = |rule| ProviderError { name: name.clone(), rule };
+        let invalid = |rule| ProviderError { name: name.clone(), rule };
         if api_version != "v2" {
-            return Err(broken("only apiVersion v2 is offered"));
+            return Err(invalid("only apiVersion v2 is offered"));
         }
         if name.is_empty() || name.contains('/') {
-            return Err(broken("its name must not be empty or contain a slash"));
+            return Err(invalid("its name must not be empty or contain a slash"));
         }
         let path = endpoint.strip_prefix("unix://").filter(|path| path.starts_with('/'));
-        let path = path.ok_or_else(|| broken("endpoint must be unix:// and an absolute path"))?;
+        let path = path.ok_or_else(|| invalid("endpoint must be unix:// and an absolute path"))?;
         let timeout = Duration::try_from(timeout.unwrap_or(TIMEOUT)).ok().filter(|time| !time.is_zero());
-        let timeout = timeout.ok_or_else(|| broken("timeout must be positive"))?;
+        let timeout = timeout.ok_or_else(|| invalid("timeout must be positive"))?;
         let channel = coracle_cri::connect_lazy(path);
         Ok(Self {
             timeout,
-            client: KeyManagementServiceClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX),
+            client: KeyManagementServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX),
             seeds: ArcSwap::default(),
-            refused: Mutex::default(),
-            trouble: Mutex::new(Some(PluginError::NotAsked)),
+            undecryptable: Mutex::default(),
+            last_error: Mutex::new(Some(PluginError::NotPolled)),
             name,
         })
     }
 
     /// The key that writes, and its id.
-    pub(super) fn writer(&self) -> Option<(u32, Arc<SealingKey>)> {
+    pub(super) fn write_key(&self) -> Option<(u32, Arc<SealingKey>)> {
         self.seeds.load().first().map(|seed| (seed.id, seed.key.clone()))
     }
 
@@ -166,23 +166,23 @@ impl Service {
 
     /// What is wrong with the plugin, if anything.
     pub(crate) fn health_error(&self) -> Option<String> {
-        self.trouble.lock().as_ref().map(|why| format!("kms provider {:?}: {why}", self.name))
+        self.last_error.lock().as_ref().map(|why| format!("kms provider {:?}: {why}", self.name))
     }
 
     /// Asks the plugin for its key, and opens the seeds that are new in the store; makes one where there
     /// is none for that key. Answers whether another seed writes now.
     pub(crate) async fn refresh(&self, kv: &dyn Kv, now: Timestamp) -> bool {
-        let (is_changed, trouble) = match self.follow(kv, now).await {
+        let (is_changed, last_error) = match self.sync_seeds(kv, now).await {
             Ok(is_changed) => (is_changed, None),
             Err(error) => (false, Some(error)),
         };
-        *self.trouble.lock() = trouble;
+        *self.last_error.lock() = last_error;
         is_changed
     }
 
-    async fn follow(&self, kv: &dyn Kv, now: Timestamp) -> Result<bool, PluginError> {
+    async fn sync_seeds(&self, kv: &dyn Kv, now: Timestamp) -> Result<bool, PluginError> {
         let mut client = self.client.clone();
-        let status = self.limited(client.status(StatusRequest {})).await?;
+        let status = self.with_timeout(client.status(StatusRequest {})).await?;
         if !matches!(status.version.as_str(), "v2" | "v2beta1") {
             return Err(PluginError::Version { version: status.version });
         }
@@ -190,34 +190,37 @@ impl Service {
             return Err(PluginError::Unhealthy { healthz: status.healthz });
         }
         let prefix = format!("/coracle/encryption/{}/", self.name);
-        let place = format!("{prefix}{}", hex::encode(Sha256::digest(&status.key_id)));
+        let storage_key = format!("{prefix}{}", hex::encode(Sha256::digest(&status.key_id)));
         let mut records = self.records(kv, &prefix).await?;
-        if !records.contains_key(place.as_bytes()) {
-            let record = self.make(status.key_id, records.is_empty(), now).await?;
+        if !records.contains_key(storage_key.as_bytes()) {
+            let record = self.create_seed(status.key_id, records.is_empty(), now).await?;
             let value = serde_json::to_vec(&record)?;
-            let written = storage::put(kv, place.clone().into(), 0, value.into()).await?;
+            let written = storage::put(kv, storage_key.clone().into(), 0, value.into()).await?;
             if let TxnOutcome::Conflict(_) = written {
                 tracing::debug!(provider = self.name, "another master was first to make a seed");
             }
             records = self.records(kv, &prefix).await?;
         }
-        let known = self.seeds.load_full();
+        let loaded = self.seeds.load_full();
         let mut seeds = Vec::with_capacity(records.len());
-        for (place, record) in &records {
-            match known.iter().find(|seed| seed.place == place) {
+        for (storage_key, record) in &records {
+            match loaded.iter().find(|seed| seed.storage_key == storage_key) {
                 Some(seed) => seeds.push(seed.clone()),
-                None => seeds.extend(self.open(place, record).await),
+                None => seeds.extend(self.load_seed(storage_key, record).await),
             }
         }
-        let may_write = |seed: &Seed| records.get(&seed.place).filter(|record| record.writes_from <= now);
+        let may_write =
+            |seed: &Seed| records.get(&seed.storage_key).filter(|record| record.writes_from <= now);
         // The plugin's own key if it is ready, else the one that was ready last.
         seeds.sort_by_key(|seed| {
-            std::cmp::Reverse(may_write(seed).map(|record| (seed.place == place, record.writes_from)))
+            std::cmp::Reverse(
+                may_write(seed).map(|record| (seed.storage_key == storage_key, record.writes_from)),
+            )
         });
         if seeds.first().and_then(may_write).is_none() {
             return Err(PluginError::NoSeeds);
         }
-        let changed = seeds.first().map(|seed| seed.id) != known.first().map(|seed| seed.id);
+        let changed = seeds.first().map(|seed| seed.id) != loaded.first().map(|seed| seed.id);
         self.seeds.store(Arc::new(seeds));
         Ok(changed)
     }
@@ -229,11 +232,16 @@ impl Service {
     }
 
     /// A new seed under the plugin's key; the first one of all writes at once.
-    async fn make(&self, key_id: String, is_first: bool, now: Timestamp) -> Result<Record, PluginError> {
+    async fn create_seed(
+        &self,
+        key_id: String,
+        is_first: bool,
+        now: Timestamp,
+    ) -> Result<Record, PluginError> {
         let seed: [u8; SEED_BYTES] = rand::random();
         let request = EncryptRequest { plaintext: seed.to_vec(), uid: uuid::Uuid::new_v4().to_string() };
         let mut client = self.client.clone();
-        let sealed = self.limited(client.encrypt(request)).await?;
+        let sealed = self.with_timeout(client.encrypt(request)).await?;
         if sealed.key_id != key_id {
             return Err(PluginError::KeyChanged);
         }
@@ -242,21 +250,25 @@ impl Service {
             key_id,
             seed: STANDARD.encode(&sealed.ciphertext),
             annotations: annotations.collect(),
-            writes_from: if is_first { now } else { now.saturating_add(SPREAD).unwrap_or(now) },
+            writes_from: if is_first { now } else { now.saturating_add(PROPAGATION_DELAY).unwrap_or(now) },
         })
     }
 
     /// Has the plugin open a seed. A key that the service has thrown away is no error: perhaps nothing
     /// needs it any more.
-    async fn open(&self, place: &Bytes, record: &Record) -> Option<Seed> {
+    async fn load_seed(&self, storage_key: &Bytes, record: &Record) -> Option<Seed> {
         match self.decrypt(record).await {
             Ok(seed) => {
-                self.refused.lock().remove(place);
+                self.undecryptable.lock().remove(storage_key);
                 let key = SealingKey::new(Method::Seed, &seed).ok()?;
-                Some(Seed { place: place.clone(), id: Method::Seed.id(&seed), key: Arc::new(key) })
+                Some(Seed {
+                    storage_key: storage_key.clone(),
+                    id: Method::Seed.id(&seed),
+                    key: Arc::new(key),
+                })
             }
             Err(why) => {
-                if self.refused.lock().insert(place.clone()) {
+                if self.undecryptable.lock().insert(storage_key.clone()) {
                     let why = why.to_string();
                     tracing::warn!(provider = self.name, key = record.key_id, why, "a seed cannot be opened");
                 }
@@ -275,15 +287,15 @@ impl Service {
             annotations: annotations.collect::<Result<_, base64::DecodeError>>()?,
         };
         let mut client = self.client.clone();
-        Ok(self.limited(client.decrypt(request)).await?.plaintext)
+        Ok(self.with_timeout(client.decrypt(request)).await?.plaintext)
     }
 
-    async fn limited<T>(
+    async fn with_timeout<T>(
         &self,
-        answer: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+        response: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, PluginError> {
-        match tokio::time::timeout(self.timeout, answer).await {
-            Ok(answer) => Ok(answer?.into_inner()),
+        match tokio::time::timeout(self.timeout, response).await {
+            Ok(response) => Ok(response?.into_inner()),
             Err(_) => Err(PluginError::Timeout { limit: self.timeout }),
         }
     }

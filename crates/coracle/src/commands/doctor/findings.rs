@@ -191,17 +191,17 @@ pub(super) fn clock(now: Timestamp, server: Option<Timestamp>) -> Finding {
 
 /// Those of nodes are renewed long before the last tenth of their lives.
 pub(super) fn certificates(certificates: &[Certificate], now: Timestamp) -> Vec<Finding> {
-    let judge = |Certificate { path, begins, ends }: &Certificate| {
+    let check = |Certificate { path, not_before, not_after }: &Certificate| {
         let (path, date) = (path.display(), |time: &Timestamp| time.strftime("%F %T UTC"));
-        let (level, text, advice) = if now < *begins {
-            (Level::Problem, format!("{path} begins only at {}", date(begins)), SET_CLOCK)
-        } else if now > *ends {
+        let (level, text, advice) = if now < *not_before {
+            (Level::Problem, format!("{path} begins only at {}", date(not_before)), SET_CLOCK)
+        } else if now > *not_after {
             let advice = "A node joins again with a token from `coracle token create --agent`.";
-            (Level::Problem, format!("{path} has ended at {}", date(ends)), advice)
-        } else if ends.duration_since(now) < ends.duration_since(*begins) / 10 {
+            (Level::Problem, format!("{path} has ended at {}", date(not_after)), advice)
+        } else if not_after.duration_since(now) < not_after.duration_since(*not_before) / 10 {
             (
                 Level::Warning,
-                format!("{path} ends at {}", date(ends)),
+                format!("{path} ends at {}", date(not_after)),
                 "On a node, run `coracle certs rotate`.",
             )
         } else {
@@ -210,7 +210,7 @@ pub(super) fn certificates(certificates: &[Certificate], now: Timestamp) -> Vec<
         Some(finding(level, "certificates", text, advice))
     };
     or_ok(
-        certificates.iter().filter_map(judge),
+        certificates.iter().filter_map(check),
         ok("certificates", format!("{} are valid", certificates.len())),
     )
 }
@@ -233,7 +233,7 @@ pub(super) fn cluster(server: &str, nodes: anyhow::Result<Value>) -> Vec<Finding
             return vec![finding(Level::Problem, "cluster", format!("{server}: {error:#}"), advice)];
         }
     };
-    let troubles = nodes.iter().flat_map(|node| {
+    let problems = nodes.iter().flat_map(|node| {
         let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
         conditions.filter(|it| (it["type"] == "Ready") != (it["status"] == "True")).map(|condition| {
             let [type_, status, message] = ["type", "status", "message"].map(|key| text(condition, key));
@@ -242,7 +242,7 @@ pub(super) fn cluster(server: &str, nodes: anyhow::Result<Value>) -> Vec<Finding
             finding(Level::Problem, "cluster", format!("node {name} has {type_}={status}: {message}"), advice)
         })
     });
-    or_ok(troubles, ok("cluster", format!("{server} answers; nodes that are Ready: {}", nodes.len())))
+    or_ok(problems, ok("cluster", format!("{server} answers; nodes that are Ready: {}", nodes.len())))
 }
 
 fn finding(level: Level, subject: &'static str, text: String, advice: impl Into<String>) -> Finding {
@@ -271,8 +271,11 @@ mod tests {
             disk("/d".as_ref(), Ok(Disk { free_bytes, bytes: 100, free_inodes, inodes }))
         };
         let certificate = |now| {
-            certificates(&[Certificate { path: "a.crt".into(), begins: at(100), ends: at(200) }], at(now))
-                .remove(0)
+            certificates(
+                &[Certificate { path: "a.crt".into(), not_before: at(100), not_after: at(200) }],
+                at(now),
+            )
+            .remove(0)
         };
         let low_ports = |port| if port < 1024 { Err(ErrorKind::PermissionDenied) } else { Ok(()) };
         let gateway = PortUse::Gateway { fallback: 8080 };

@@ -54,7 +54,7 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
     }
     let mut server_time = None;
     if (is_running && kubeconfig.exists()) || arguments.cluster.kubeconfig.as_ref() == Some(&kubeconfig) {
-        let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, nodes(&kubeconfig, &mut server_time)).await;
+        let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, list_nodes(&kubeconfig, &mut server_time)).await;
         all.extend(findings::cluster(&server, nodes.context("no answer").flatten()));
     }
     all.push(findings::clock(Timestamp::now(), server_time));
@@ -112,15 +112,15 @@ fn limits() -> Limits {
 }
 
 /// The cluster's Nodes. A refusal tells the server's time too.
-async fn nodes(kubeconfig: &Path, server_time: &mut Option<Timestamp>) -> Result<Value> {
-    let client = coracle_client::remote(kubeconfig, &crate::server::agent("doctor")).await?;
+async fn list_nodes(kubeconfig: &Path, server_time: &mut Option<Timestamp>) -> Result<Value> {
+    let client = coracle_client::remote(kubeconfig, &crate::server::user_agent("doctor")).await?;
     let request = http::Request::get("/api/v1/nodes").body(kube::client::Body::empty())?;
     let response =
         client.send(request).await.map_err(|error| anyhow!(coracle_client::api_message(&error)))?;
     let date = response.headers().get(http::header::DATE).and_then(|date| date.to_str().ok());
     *server_time = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
     let status = response.status();
-    let answer: Value = serde_json::from_slice(&response.into_body().collect_bytes().await?)?;
-    ensure!(status.is_success(), "{status}: {}", text(&answer, "message"));
-    Ok(answer)
+    let body: Value = serde_json::from_slice(&response.into_body().collect_bytes().await?)?;
+    ensure!(status.is_success(), "{status}: {}", text(&body, "message"));
+    Ok(body)
 }

@@ -11,7 +11,7 @@ use coracle_store::{Embedded, EmbeddedConfig, Storage, etcd};
 use tokio_util::sync::CancellationToken;
 
 use super::flags::IgnoredFlags;
-use super::told_to_stop_or_orphaned;
+use super::shutdown_signal_or_orphaned;
 use crate::commands::block_on;
 use crate::logs;
 use crate::tasks::{Tasks, stop_deadline};
@@ -53,14 +53,14 @@ struct Flags {
 }
 
 pub(super) fn run(arguments: &[OsString]) -> Result<()> {
-    let stop = told_to_stop_or_orphaned();
+    let stop = shutdown_signal_or_orphaned();
     let (flags, ignored) = IGNORED.parse(arguments);
     logs::init(0, logs::Format::Text);
     ignored.log();
     block_on(serve(flags, stop))
 }
 
-async fn serve(flags: Flags, told_to_stop: impl Future<Output = Result<()>>) -> Result<()> {
+async fn serve(flags: Flags, shutdown: impl Future<Output = Result<()>>) -> Result<()> {
     let storage = if flags.unsafe_no_fsync == Some(true) { Storage::Unsynced } else { Storage::Dir };
     let mut config = EmbeddedConfig::new(storage(flags.data_dir.join("store")));
     config.name = flags.name;
@@ -77,14 +77,14 @@ async fn serve(flags: Flags, told_to_stop: impl Future<Output = Result<()>>) -> 
         println!("etcd API: http://{}", server.local_addr());
         let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
         tasks.spawn("etcd API", server.run(stop.clone()));
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
-            told = told_to_stop => told,
-            error = tasks.first_end() => Err(error),
+            signalled = shutdown => signalled,
+            error = tasks.first_exit() => Err(error),
         };
         stop.cancel();
         tasks.finish(stop_deadline()).await;
-        ended
+        result
     };
     let served = served.await;
     store.shutdown().await;

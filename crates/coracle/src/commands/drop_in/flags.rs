@@ -24,7 +24,7 @@ impl IgnoredFlags {
         let (rest, given) = self.remove(arguments);
         let all: BTreeSet<&str> =
             self.switches.split_whitespace().chain(self.with_value.split_whitespace()).collect();
-        let help = format!("Accepted, and without effect: {}", listed(&all));
+        let help = format!("Accepted, and without effect: {}", format_flags(&all));
         let command = T::command().after_help(help).args_override_self(true);
         let name = OsString::from(command.get_name());
         let matches = command.get_matches_from(std::iter::once(name).chain(rest));
@@ -62,12 +62,12 @@ impl GivenFlags {
     /// Names them, in one line.
     pub(super) fn log(&self) {
         if !self.0.is_empty() {
-            tracing::warn!("these flags have no effect in Coracle: {}", listed(&self.0));
+            tracing::warn!("these flags have no effect in Coracle: {}", format_flags(&self.0));
         }
     }
 }
 
-fn listed(names: &BTreeSet<&str>) -> String {
+fn format_flags(names: &BTreeSet<&str>) -> String {
     names.iter().map(|name| format!("--{name}")).collect::<Vec<_>>().join(", ")
 }
 
@@ -81,6 +81,6 @@ mod tests {
         let line = "--on x --a 1 --a=2 --kept 3 --off=false --b= --ab -a";
         let (rest, given) = ignored.remove(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         assert_eq!(rest, ["x", "--kept", "3", "--ab", "-a"]);
-        assert_eq!(listed(&given.0), "--a, --b, --off, --on");
+        assert_eq!(format_flags(&given.0), "--a, --b, --off, --on");
     }
 }

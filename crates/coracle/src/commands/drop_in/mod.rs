@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::told_to_stop;
+use super::shutdown_signal;
 
 /// How often a server of envtest checks that the test which started it still lives.
 const PARENT_POLL: Duration = Duration::from_millis(200);
@@ -28,14 +28,14 @@ pub fn run(arguments: &[OsString]) -> Option<Result<()>> {
         "ctr" => Some(k3s::ctr::run(rest)),
         "cat" => Some(k3s::cat(rest)),
         // The entry point of an image is `coracle`, whatever arguments it gets.
-        _ if k3s::is_meant(rest) => Some(k3s::run(rest)),
+        _ if k3s::matches_arguments(rest) => Some(k3s::run(rest)),
         _ => None,
     }
 }
 
 /// Waits for a signal, or until the process that is the parent now has ended. envtest gives its servers process
 /// groups of their own, so nothing else tells them when a test is killed.
-fn told_to_stop_or_orphaned() -> impl Future<Output = Result<()>> {
+fn shutdown_signal_or_orphaned() -> impl Future<Output = Result<()>> {
     let parent = rustix::process::getppid();
     async move {
         let orphaned = async {
@@ -44,7 +44,7 @@ fn told_to_stop_or_orphaned() -> impl Future<Output = Result<()>> {
             }
         };
         tokio::select! {
-            told = told_to_stop() => told,
+            signalled = shutdown_signal() => signalled,
             () = orphaned => Ok(()),
         }
     }

@@ -33,8 +33,8 @@ pub(super) fn run(arguments: EnvtestArgs) -> Result<()> {
 
 /// The servers, and kubectl if there is one outside `dir`.
 fn assets(kubectl: Option<PathBuf>, dir: Option<&Path>) -> Result<Vec<Asset>> {
-    let own = std::env::current_exe().context("this program cannot find its own file")?;
-    let mut assets = vec![("etcd", own.clone()), ("kube-apiserver", own)];
+    let exe = std::env::current_exe().context("this program cannot find its own file")?;
+    let mut assets = vec![("etcd", exe.clone()), ("kube-apiserver", exe)];
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path)
         .filter(|folder| dir.is_none() || folder.canonicalize().ok().as_deref() != dir);
@@ -51,7 +51,7 @@ fn assets(kubectl: Option<PathBuf>, dir: Option<&Path>) -> Result<Vec<Asset>> {
 
 /// Makes or replaces a link, in one step: tests of another package may be starting through it.
 fn link(program: &Path, link: &Path) -> Result<()> {
-    if link.canonicalize().is_ok_and(|there| program.canonicalize().is_ok_and(|program| program == there)) {
+    if link.canonicalize().is_ok_and(|target| program.canonicalize().is_ok_and(|program| program == target)) {
         return Ok(());
     }
     if link.exists() && !link.is_symlink() {

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha512};
 
 use super::Asset;
-use crate::commands::told_to_stop;
+use crate::commands::shutdown_signal;
 
 const INDEX_PATH: &str = "/envtest-releases.yaml";
 const ARCHIVE_PATH: &str = "/envtest.tar.gz";
@@ -40,7 +40,7 @@ pub(super) async fn run(assets: &[Asset], port: u16, mut versions: Vec<String>) 
     println!("{base}{INDEX_PATH}");
     tokio::select! {
         served = axum::serve(listener, routes) => Ok(served?),
-        told = told_to_stop() => told,
+        signalled = shutdown_signal() => signalled,
     }
 }
 

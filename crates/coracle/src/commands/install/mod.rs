@@ -59,7 +59,8 @@ impl Installation<'_> {
         let data_dir = if has_own_dir { absolute(&agent.dir.data_dir)? } else { SYSTEM_DATA_DIR.into() };
         let can_join = agent.kubeconfig.is_some() || (agent.token.is_some() && !agent.server.is_empty());
         ensure!(
-            can_join || fs::read_dir(self.place(&data_dir)).is_ok_and(|mut entries| entries.next().is_some()),
+            can_join
+                || fs::read_dir(self.rooted(&data_dir)).is_ok_and(|mut entries| entries.next().is_some()),
             "this node belongs to no cluster yet: give --server and --token, or --kubeconfig"
         );
         if let Some(token) = &agent.token {
@@ -79,7 +80,7 @@ impl Installation<'_> {
             readable: manifests.as_deref().into_iter().collect(),
             writable: writable.iter().map(PathBuf::as_path).collect(),
             devices: devices.iter().map(|device| (device.path.as_path(), device.is_read_only)).collect(),
-            groups: devices.iter().filter_map(|device| group_of(&device.path)).collect(),
+            groups: devices.iter().filter_map(|device| device_group(&device.path)).collect(),
         });
         let start = [
             self.program()?.display().to_string(),
@@ -94,7 +95,7 @@ impl Installation<'_> {
         };
         let text = unit.text()?;
 
-        write_private(&self.prepare(&environment)?, &variables(agent.token.as_deref()))?;
+        write_private(&self.prepare(&environment)?, &environment_file(agent.token.as_deref()))?;
         if self.is_system {
             let account = format!("u {ACCOUNT} - \"Coracle agent\" {SYSTEM_DATA_DIR}\n");
             fs::write(self.prepare(Path::new("/etc/sysusers.d/coracle.conf"))?, account)?;
@@ -114,8 +115,9 @@ impl Installation<'_> {
         let mut flags = Vec::new();
         for flag in Agent::augment_args(clap::Command::new("agent")).get_arguments() {
             let (id, Some(name)) = (flag.get_id().as_str(), flag.get_long()) else { continue };
-            let is_apart = matches!(id, "data_dir" | "token") || (id == "kubeconfig" && self.is_system);
-            if is_apart
+            let is_passed_separately =
+                matches!(id, "data_dir" | "token") || (id == "kubeconfig" && self.is_system);
+            if is_passed_separately
                 || self.matches.value_source(id).is_none_or(|source| source == ValueSource::DefaultValue)
             {
                 continue;
@@ -141,22 +143,22 @@ impl Installation<'_> {
         if let Some(program) = &self.arguments.program {
             return Ok(absolute(program)?);
         }
-        let own = std::env::current_exe()?;
-        let is_installed = (own.starts_with("/usr") || own.starts_with("/opt")) && self.place(&own).exists();
+        let exe = std::env::current_exe()?;
+        let is_installed = (exe.starts_with("/usr") || exe.starts_with("/opt")) && self.rooted(&exe).exists();
         if !self.is_system || is_installed {
-            return Ok(own);
+            return Ok(exe);
         }
         // By a rename, since the one before may be running.
         let copy = self.prepare(Path::new(SYSTEM_PROGRAM))?;
         let partial = copy.with_extension("new");
-        fs::copy(&own, &partial).with_context(|| partial.display().to_string())?;
+        fs::copy(&exe, &partial).with_context(|| partial.display().to_string())?;
         fs::set_permissions(&partial, fs::Permissions::from_mode(0o755))?;
         fs::rename(partial, copy)?;
         Ok(SYSTEM_PROGRAM.into())
     }
 
     /// Where a path of the machine is written.
-    fn place(&self, path: &Path) -> PathBuf {
+    fn rooted(&self, path: &Path) -> PathBuf {
         self.arguments
             .root
             .as_ref()
@@ -165,10 +167,10 @@ impl Installation<'_> {
 
     /// The same, with its folder made.
     fn prepare(&self, path: &Path) -> Result<PathBuf> {
-        let place = self.place(path);
-        let folder = place.parent().unwrap_or(&place);
+        let target = self.rooted(path);
+        let folder = target.parent().unwrap_or(&target);
         fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
-        Ok(place)
+        Ok(target)
     }
 }
 
@@ -178,7 +180,7 @@ fn user_config() -> Result<PathBuf> {
 }
 
 /// The text of the `EnvironmentFile`.
-fn variables(token: Option<&str>) -> String {
+fn environment_file(token: Option<&str>) -> String {
     let inherited = INHERITED.into_iter().filter_map(|name| Some((name, std::env::var(name).ok()?)));
     let all = token.map(|token| ("CORACLE_TOKEN", token.to_owned())).into_iter().chain(inherited);
     all.map(|(name, value)| format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\"")))
@@ -186,7 +188,7 @@ fn variables(token: Option<&str>) -> String {
 }
 
 /// The group that may open a device, by number; never root's, which would give much more.
-fn group_of(device: &Path) -> Option<String> {
+fn device_group(device: &Path) -> Option<String> {
     let found = device.metadata();
     let group = found.as_ref().ok().filter(|data| data.gid() != 0).map(|data| data.gid().to_string());
     if group.is_none() && !found.is_ok_and(|data| data.mode() & 0o004 != 0) {

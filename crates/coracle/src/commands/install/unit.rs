@@ -17,7 +17,7 @@ StartLimitIntervalSec=0
 ";
 
 /// What needs neither privileges nor namespaces, and so holds for a user's service too.
-const FOR_ALL: &str = "\
+const COMMON_SETTINGS: &str = "\
 Restart=always
 RestartSec=2
 KillMode=mixed
@@ -35,7 +35,7 @@ SystemCallErrorNumber=EPERM
 ";
 
 /// The one capability is for the gateway's ports 80 and 443.
-const FOR_SYSTEM: &str = "\
+const SYSTEM_SETTINGS: &str = "\
 CapabilityBoundingSet=CAP_NET_BIND_SERVICE
 AmbientCapabilities=CAP_NET_BIND_SERVICE
 ProtectSystem=strict
@@ -87,15 +87,15 @@ impl Unit<'_> {
         }
         let mut lines = vec![
             format!("ExecStart={command}"),
-            format!("EnvironmentFile={}", bare(self.environment)?),
+            format!("EnvironmentFile={}", unquoted_path(self.environment)?),
             format!("TimeoutStopSec={}", self.stop_timeout_s),
         ];
-        let (mut mounts, mut hardening) = (String::new(), FOR_ALL.to_owned());
+        let (mut mounts, mut hardening) = (String::new(), COMMON_SETTINGS.to_owned());
         if let Some(system) = &self.system {
             lines.extend(system.lines()?);
-            hardening += FOR_SYSTEM;
+            hardening += SYSTEM_SETTINGS;
             if let Some(dir) = system.data_dir {
-                mounts = format!("RequiresMountsFor={}\n", path(dir)?);
+                mounts = format!("RequiresMountsFor={}\n", quote_path(dir)?);
             }
         }
         let (lines, target) = (lines.join("\n"), self.target());
@@ -114,7 +114,7 @@ impl Sandbox<'_> {
         match self.data_dir {
             None => lines.extend([format!("StateDirectory={ACCOUNT}"), "StateDirectoryMode=0700".to_owned()]),
             Some(dir) => {
-                let dir = path(dir)?;
+                let dir = quote_path(dir)?;
                 // Outside of the sandbox, which is made anew for the next command and finds the directory then.
                 lines.push(format!(
                     "ExecStartPre=+install -d -m 0700 -o {ACCOUNT} {}",
@@ -124,18 +124,22 @@ impl Sandbox<'_> {
             }
         }
         if let Some(file) = self.kubeconfig {
-            lines.push(format!("LoadCredential=kubeconfig:{}", bare(file)?));
+            lines.push(format!("LoadCredential=kubeconfig:{}", unquoted_path(file)?));
         }
         for (key, dirs) in [("BindReadOnlyPaths", &self.readable), ("BindPaths", &self.writable)] {
             for dir in dirs {
-                lines.push(format!("{key}={}", path(dir)?));
+                lines.push(format!("{key}={}", quote_path(dir)?));
             }
         }
         lines.push(
             if self.devices.is_empty() { "PrivateDevices=yes" } else { "DevicePolicy=closed" }.to_owned(),
         );
         for (device, is_read_only) in &self.devices {
-            lines.push(format!("DeviceAllow={} {}", path(device)?, if *is_read_only { "r" } else { "rw" }));
+            lines.push(format!(
+                "DeviceAllow={} {}",
+                quote_path(device)?,
+                if *is_read_only { "r" } else { "rw" }
+            ));
         }
         lines.extend(self.groups.iter().map(|group| format!("SupplementaryGroups={group}")));
         Ok(lines)
@@ -151,12 +155,12 @@ fn quote(word: &str) -> Result<String> {
     Ok(if is_plain { word } else { format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\"")) })
 }
 
-fn path(path: &Path) -> Result<String> {
+fn quote_path(path: &Path) -> Result<String> {
     quote(&path.to_string_lossy())
 }
 
 /// The value of a setting that takes no quotes.
-fn bare(path: &Path) -> Result<String> {
+fn unquoted_path(path: &Path) -> Result<String> {
     let text = path.to_string_lossy();
     ensure!(
         !text.contains(|it: char| it.is_control() || it == '\\'),

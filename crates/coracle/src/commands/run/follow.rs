@@ -16,15 +16,15 @@ use tokio::time::{Instant, sleep, timeout};
 use super::objects::{Application, NAME_LABEL};
 
 /// The pause between two looks is a tenth of the time so far, within these.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// What passes sooner is not worth a line.
-const QUIET: Duration = Duration::from_secs(1);
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// How long [`Stage::Stuck`] is given to pass.
-const STUCK: Duration = Duration::from_secs(10);
+const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reasons for which a container waits that more waiting does not fix.
-const FATAL: [&str; 5] = [
+const FATAL_REASONS: [&str; 5] = [
     "CrashLoopBackOff",
     "ImagePullBackOff",
     "InvalidImageName",
@@ -35,74 +35,80 @@ const FATAL: [&str; 5] = [
 /// How far an application is.
 enum Stage {
     /// For what.
-    Waits(String),
+    Waiting(String),
     /// For something that does not come by itself, unless that was said of an earlier run.
     Stuck(String),
     /// At these URLs.
-    Answers(Vec<String>),
+    Serving(Vec<String>),
 }
 
 /// The URLs of an application, once the pods of `image` have replaced all others and a gateway leads to them.
-pub(super) async fn until_it_answers(
+pub(super) async fn until_serving(
     client: &kube::Client,
     application: &Application<'_>,
     image: &str,
-    patience: Duration,
+    wait_timeout: Duration,
 ) -> Result<Vec<String>> {
-    let (began, mut said, mut last_change) = (Instant::now(), String::new(), Instant::now());
+    let (started_at, mut last_reported, mut last_change) = (Instant::now(), String::new(), Instant::now());
     loop {
-        let why = match timeout(patience, look(client, application, image)).await {
+        let message = match timeout(wait_timeout, current_stage(client, application, image)).await {
             Ok(stage) => match stage? {
-                Stage::Answers(urls) => return Ok(urls),
-                Stage::Stuck(why) if why == said && last_change.elapsed() > STUCK => {
-                    bail!("{} waits in vain for {why}", application.name)
+                Stage::Serving(urls) => return Ok(urls),
+                Stage::Stuck(message)
+                    if message == last_reported && last_change.elapsed() > STUCK_TIMEOUT =>
+                {
+                    bail!("{} waits in vain for {message}", application.name)
                 }
-                Stage::Waits(why) | Stage::Stuck(why) => why,
+                Stage::Waiting(message) | Stage::Stuck(message) => message,
             },
             Err(_) => "an answer".to_owned(),
         };
-        if began.elapsed() >= patience {
-            bail!("{} does not answer after {patience:?}, and waits for {why}", application.name);
+        if started_at.elapsed() >= wait_timeout {
+            bail!("{} does not answer after {wait_timeout:?}, and waits for {message}", application.name);
         }
-        if began.elapsed() > QUIET && said != why {
-            eprintln!("waiting for {why}");
-            (said, last_change) = (why, Instant::now());
+        if started_at.elapsed() > QUIET_PERIOD && last_reported != message {
+            eprintln!("waiting for {message}");
+            (last_reported, last_change) = (message, Instant::now());
         }
-        sleep((began.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        sleep((started_at.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
     }
 }
 
-async fn look(client: &kube::Client, application: &Application<'_>, image: &str) -> Result<Stage> {
+async fn current_stage(client: &kube::Client, application: &Application<'_>, image: &str) -> Result<Stage> {
     let Application { name, namespace, hosts, .. } = application;
     let deployment = Api::<Deployment>::namespaced(client.clone(), namespace).get(name).await?;
     if !is_rolled_out(&deployment) {
         let pods = Api::<Pod>::namespaced(client.clone(), namespace);
         let pods = pods.list(&ListParams::default().labels(&format!("{NAME_LABEL}={name}"))).await?;
-        return obstacle(&deployment, &pods.items, image).map(Stage::Waits);
+        return rollout_blocker(&deployment, &pods.items, image).map(Stage::Waiting);
     }
     let ingress = Api::<Ingress>::namespaced(client.clone(), namespace).get(name).await?;
-    let Some((http, https_port)) = gateway(&ingress) else {
+    let Some((http, https_port)) = gateway_ports(&ingress) else {
         return Ok(Stage::Stuck(
             "a gateway: no node runs one, or its ports are taken (`kubectl get events` tells)".to_owned(),
         ));
     };
-    if let Some(stage) = certificate(client, application, &ingress).await? {
+    if let Some(stage) = certificate_stage(client, application, &ingress).await? {
         return Ok(stage);
     }
-    if let Some(refusal) = ask(http, &hosts[0].replace('*', "any")).await? {
-        return Ok(Stage::Waits(format!("the gateway, which says: {refusal}")));
+    if let Some(refusal) = probe_gateway(http, &hosts[0].replace('*', "any")).await? {
+        return Ok(Stage::Waiting(format!("the gateway, which says: {refusal}")));
     }
-    let url = |scheme: &str, host: &str, port: u16, usual: u16| {
-        if port == usual { format!("{scheme}://{host}/") } else { format!("{scheme}://{host}:{port}/") }
+    let url = |scheme: &str, host: &str, port: u16, default_port: u16| {
+        if port == default_port {
+            format!("{scheme}://{host}/")
+        } else {
+            format!("{scheme}://{host}:{port}/")
+        }
     };
     let urls = hosts
         .iter()
         .flat_map(|host| [url("https", host, https_port, 443), url("http", host, http.port(), 80)]);
-    Ok(Stage::Answers(urls.collect()))
+    Ok(Stage::Serving(urls.collect()))
 }
 
 /// `None` where the application has its certificate, or asks for none.
-async fn certificate(
+async fn certificate_stage(
     client: &kube::Client,
     application: &Application<'_>,
     ingress: &Ingress,
@@ -111,15 +117,15 @@ async fn certificate(
     if Api::<Secret>::namespaced(client.clone(), &application.namespace).get_opt(&name).await?.is_some() {
         return Ok(None);
     }
-    let about = ListParams::default()
+    let params = ListParams::default()
         .fields(&format!("involvedObject.uid={}", ingress.metadata.uid.as_deref().unwrap_or_default()));
-    let events = Api::<Event>::namespaced(client.clone(), &application.namespace).list(&about).await?;
-    let told = events
+    let events = Api::<Event>::namespaced(client.clone(), &application.namespace).list(&params).await?;
+    let failures = events
         .into_iter()
         .filter(|it| matches!(it.reason.as_deref(), Some("CannotIssue" | "IssuingFailed" | "OrderDelayed")));
-    Ok(Some(match told.max_by_key(|event| event.last_timestamp.clone()) {
+    Ok(Some(match failures.max_by_key(|event| event.last_timestamp.clone()) {
         Some(event) => Stage::Stuck(format!("a certificate: {}", event.message.unwrap_or_default())),
-        None => Stage::Waits("a certificate".to_owned()),
+        None => Stage::Waiting("a certificate".to_owned()),
     }))
 }
 
@@ -136,7 +142,7 @@ fn is_rolled_out(deployment: &Deployment) -> bool {
 ///
 /// # Errors
 /// When it would wait in vain.
-fn obstacle(deployment: &Deployment, pods: &[Pod], image: &str) -> Result<String> {
+fn rollout_blocker(deployment: &Deployment, pods: &[Pod], image: &str) -> Result<String> {
     let conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
     if let Some(failure) =
         conditions.into_iter().find(|it| it.type_ == "ReplicaFailure" && it.status == "True")
@@ -158,28 +164,28 @@ fn obstacle(deployment: &Deployment, pods: &[Pod], image: &str) -> Result<String
         return Ok(format!("a node: {}", unscheduled.message.as_deref().unwrap_or_default()));
     }
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    match status.container_statuses.iter().flatten().find_map(waiting) {
-        Some((reason, why)) if FATAL.contains(&reason) => {
-            bail!("{reason}: {why} (`kubectl logs -n {namespace} {name}` may tell more)")
+    match status.container_statuses.iter().flatten().find_map(waiting_reason) {
+        Some((reason, message)) if FATAL_REASONS.contains(&reason) => {
+            bail!("{reason}: {message} (`kubectl logs -n {namespace} {name}` may tell more)")
         }
-        Some((reason, why)) => Ok(format!("the pod: {reason} {why}").trim_end().to_owned()),
+        Some((reason, message)) => Ok(format!("the pod: {reason} {message}").trim_end().to_owned()),
         None if status.container_statuses.is_none() => Ok("the pod to start".to_owned()),
         None => Ok("the program to listen at its port (--port)".to_owned()),
     }
 }
 
 /// The reason for which a container waits, and a sentence.
-fn waiting(container: &ContainerStatus) -> Option<(&str, String)> {
+fn waiting_reason(container: &ContainerStatus) -> Option<(&str, String)> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
-    let why = match container.last_state.as_ref().and_then(|state| state.terminated.as_ref()) {
+    let message = match container.last_state.as_ref().and_then(|state| state.terminated.as_ref()) {
         Some(end) => format!("the program has ended with exit code {} instead of serving", end.exit_code),
         None => waiting.message.clone().unwrap_or_default(),
     };
-    Some((waiting.reason.as_deref()?, why))
+    Some((waiting.reason.as_deref()?, message))
 }
 
 /// Where the first gateway with both ports open answers without TLS, and its port with it.
-fn gateway(ingress: &Ingress) -> Option<(SocketAddr, u16)> {
+fn gateway_ports(ingress: &Ingress) -> Option<(SocketAddr, u16)> {
     ingress.status.as_ref()?.load_balancer.as_ref()?.ingress.iter().flatten().find_map(|node| {
         let mut open = node
             .ports
@@ -193,7 +199,7 @@ fn gateway(ingress: &Ingress) -> Option<(SocketAddr, u16)> {
 
 /// Asks a gateway for `/`; what it says if it answers itself. Any answer of the application will do, and so does a
 /// gateway that cannot be reached from here.
-async fn ask(gateway: SocketAddr, host: &str) -> Result<Option<String>> {
+async fn probe_gateway(gateway: SocketAddr, host: &str) -> Result<Option<String>> {
     let Ok(Ok(mut stream)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(gateway)).await else {
         eprintln!("the pods are ready, but the gateway at {gateway} cannot be reached from this machine");
         return Ok(None);
@@ -202,10 +208,10 @@ async fn ask(gateway: SocketAddr, host: &str) -> Result<Option<String>> {
         format!("GET / HTTP/1.1\r\nhost: {host}\r\nuser-agent: coracle-run\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.context("asking the gateway")?;
     // The gateway's own answers are short, and come in one piece.
-    let mut answer = Vec::with_capacity(4096);
-    stream.read_buf(&mut answer).await.context("asking the gateway")?;
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+    let mut response = Vec::with_capacity(4096);
+    stream.read_buf(&mut response).await.context("asking the gateway")?;
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let is_own = head.lines().any(|line| line.strip_prefix("server: ") == Some(coracle_gateway::SERVER));
     Ok(is_own.then(|| body.trim().to_owned()))
 }
@@ -220,7 +226,7 @@ mod tests {
     fn the_port_is_suspected_only_once_the_program_runs() {
         let waits_for = |status: Value| {
             let pod = json!({"spec": {"containers": [{"name": "a", "image": "a"}]}, "status": status});
-            obstacle(&Deployment::default(), &[serde_json::from_value(pod).unwrap()], "a").unwrap()
+            rollout_blocker(&Deployment::default(), &[serde_json::from_value(pod).unwrap()], "a").unwrap()
         };
         assert_eq!(waits_for(json!({"phase": "Pending"})), "the pod to start");
         assert!(waits_for(json!({"containerStatuses": [{"state": {"running": {}}}]})).contains("--port"));

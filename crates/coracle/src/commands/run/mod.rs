@@ -17,9 +17,9 @@ use kube::api::ListParams;
 use serde_json::{Value, json};
 
 use self::objects::{Application, MANAGED_BY};
-use super::told_to_stop;
+use super::shutdown_signal;
 use crate::cli::{DryRun, Output, RunArgs};
-use crate::images::{join_registry, open_images, puller};
+use crate::images::{open_images, puller, use_cluster_registry};
 
 /// How often a watched file is looked at. It is taken when it was the same twice, so not while it is written.
 const WATCH_PERIOD: Duration = Duration::from_millis(50);
@@ -38,17 +38,18 @@ pub(super) async fn run(arguments: RunArgs) -> Result<()> {
         return print(&application.objects(&image), arguments.output);
     }
     let kubeconfig = arguments.cluster.kubeconfig_path();
-    let client = coracle_client::remote(&kubeconfig, &crate::server::agent("run")).await;
+    let client = coracle_client::remote(&kubeconfig, &crate::server::user_agent("run")).await;
     let client = client.context("no cluster: start one with `coracle up`, or name one with --kubeconfig")?;
     let registry = puller(open_images(None)?, &arguments.cluster.dir.data_dir);
-    let credentials = if is_file { join_registry(&registry, &kubeconfig)? } else { Credentials::default() };
+    let credentials =
+        if is_file { use_cluster_registry(&registry, &kubeconfig)? } else { Credentials::default() };
     let application = Application::new(&arguments, client.default_namespace())?;
     let deployer = Deployer { arguments: &arguments, application, client, registry, credentials };
     match file.filter(|_| arguments.watch) {
         None => deployer.deploy(file).await,
         Some(file) => tokio::select! {
             () = deployer.watch(file) => Ok(()),
-            told = told_to_stop() => told,
+            signalled = shutdown_signal() => signalled,
         },
     }
 }
@@ -100,7 +101,7 @@ impl Deployer<'_> {
             }
         }
         let urls =
-            follow::until_it_answers(&self.client, &self.application, &image, self.arguments.timeout).await?;
+            follow::until_serving(&self.client, &self.application, &image, self.arguments.timeout).await?;
         let mut out = std::io::stdout().lock();
         writeln!(out, "{} answers at {}", self.application.name, urls.join(" "))?;
         Ok(out.flush()?)
@@ -154,10 +155,10 @@ impl Deployer<'_> {
     fn path(&self, object: &Value) -> String {
         let (version, kind) =
             (object["apiVersion"].as_str().unwrap_or_default(), kind(object).to_lowercase());
-        let (root, ending) =
+        let (root, suffix) =
             (if version == "v1" { "api" } else { "apis" }, if kind.ends_with('s') { "es" } else { "s" });
         let Application { namespace, name, .. } = &self.application;
-        format!("/{root}/{version}/namespaces/{namespace}/{kind}{ending}/{name}")
+        format!("/{root}/{version}/namespaces/{namespace}/{kind}{suffix}/{name}")
     }
 }
 
@@ -179,7 +180,7 @@ fn read_module(file: &Path) -> Result<Vec<u8>> {
     }
     match ModuleReport::of(&module) {
         Ok(_) => Ok(module),
-        Err(why) => bail!("{} is not a WebAssembly module: {why}", file.display()),
+        Err(error) => bail!("{} is not a WebAssembly module: {error}", file.display()),
     }
 }
 
@@ -194,14 +195,14 @@ fn print(objects: &[Value], output: Output) -> Result<()> {
 }
 
 /// What tells one version of a file from the next; `None` while it is not there.
-type Version = Option<(SystemTime, u64)>;
+type FileVersion = Option<(SystemTime, u64)>;
 
-fn version(file: &Path) -> Version {
+fn version(file: &Path) -> FileVersion {
     let metadata = std::fs::metadata(file).ok()?;
     Some((metadata.modified().ok()?, metadata.len()))
 }
 
-async fn next_version(file: &Path, deployed: Version) -> Version {
+async fn next_version(file: &Path, deployed: FileVersion) -> FileVersion {
     let mut last = deployed;
     loop {
         tokio::time::sleep(WATCH_PERIOD).await;

@@ -22,9 +22,9 @@ pub(super) struct Application<'a> {
 
 impl<'a> Application<'a> {
     pub(super) fn new(arguments: &'a RunArgs, default_namespace: &str) -> Result<Self> {
-        let name = arguments.name.clone().unwrap_or_else(|| name_of(&arguments.source));
+        let name = arguments.name.clone().unwrap_or_else(|| default_name(&arguments.source));
         let namespace = arguments.namespace.as_deref().unwrap_or(default_namespace).to_owned();
-        let is_label = |text: &str| !text.is_empty() && text == label(text);
+        let is_label = |text: &str| !text.is_empty() && text == dns_label(text);
         ensure!(
             is_label(&name),
             "{name:?} is no name of lower-case letters, digits and dashes: give one with --name"
@@ -108,19 +108,19 @@ impl<'a> Application<'a> {
 }
 
 /// The last part of a path or of an image's name, without its extension, tag or digest.
-fn name_of(source: &str) -> String {
+fn default_name(source: &str) -> String {
     let last = source.rsplit('/').next().unwrap_or_default();
-    label(last.split(['.', ':', '@']).next().unwrap_or_default())
+    dns_label(last.split(['.', ':', '@']).next().unwrap_or_default())
 }
 
-fn label(text: &str) -> String {
+fn dns_label(text: &str) -> String {
     let letter = |it: char| if it.is_ascii_alphanumeric() { it.to_ascii_lowercase() } else { '-' };
     text.chars().map(letter).take(NAME_BYTES_MAX).collect::<String>().trim_matches('-').to_owned()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::name_of;
+    use super::default_name;
 
     #[test]
     fn names_are_made_of_files_and_images() {
@@ -129,7 +129,7 @@ mod tests {
             ("registry.example:5000/team/shop:v1.2", "shop"),
             ("shop@sha256:abc", "shop"),
         ] {
-            assert_eq!(name_of(source), name);
+            assert_eq!(default_name(source), name);
         }
     }
 }

@@ -12,21 +12,24 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::cli::UpgradeArgs;
 use crate::datadir;
 use crate::upgrade::release::{self, CHECKSUMS};
-use crate::upgrade::staging::{self, Request};
+use crate::upgrade::staging::{self, TrialRequest};
 use crate::upgrade::state::Releases;
 use crate::upgrade::wire::TrialCriteria;
 
 /// How often an outcome is looked for.
-const POLL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
-    let terms = TrialCriteria {
+    let criteria = TrialCriteria {
         min_ready_seconds: arguments.min_ready.as_secs(),
         timeout_seconds: arguments.timeout.as_secs(),
     };
-    ensure!(terms.timeout_seconds > terms.min_ready_seconds, "--timeout must be longer than --min-ready");
+    ensure!(
+        criteria.timeout_seconds > criteria.min_ready_seconds,
+        "--timeout must be longer than --min-ready"
+    );
     let order = format!("{:016x}", rand::random::<u64>());
-    let request = Request { order, terms, is_local: arguments.local };
+    let request = TrialRequest { order, criteria, is_local: arguments.local };
     if arguments.local { local(&arguments, request).await } else { waves::run(&arguments, request).await }
 }
 
@@ -39,14 +42,14 @@ fn read_release(folder: &Path) -> Result<(Vec<u8>, String)> {
     Ok((read(CHECKSUMS)?, String::from_utf8(read(&format!("{CHECKSUMS}.sig"))?)?))
 }
 
-async fn local(arguments: &UpgradeArgs, request: Request) -> Result<()> {
+async fn local(arguments: &UpgradeArgs, request: TrialRequest) -> Result<()> {
     let data_dir = &arguments.cluster.dir.data_dir;
     ensure!(data_dir.join("VERSION").is_file(), "no master or agent has run on {}", data_dir.display());
-    let (releases, order) = (Releases::of(data_dir), request.order.clone());
+    let (releases, order) = (Releases::new(data_dir), request.order.clone());
     let is_staged = match (&arguments.from, &arguments.rollback) {
         (Some(folder), _) => {
             let (checksums, signature) = read_release(folder)?;
-            let tarball = release::own_tarball(data_dir, &checksums, &signature)?;
+            let tarball = release::verified_tarball(data_dir, &checksums, &signature)?;
             let is_needed = staging::is_needed(&releases, &tarball)?;
             if is_needed {
                 staging::install(&releases, &tarball, &folder.join(&tarball.name), request).await?;
@@ -57,12 +60,12 @@ async fn local(arguments: &UpgradeArgs, request: Request) -> Result<()> {
         (None, None) => false,
     };
     if is_staged {
-        let Some(pid) = holder(data_dir)? else {
+        let Some(pid) = lock_holder(data_dir)? else {
             println!("nothing runs on {}: the next start tries the program", data_dir.display());
             return Ok(());
         };
         kill_process(pid, Signal::URG).context("the running program cannot be told")?;
-        let waited = tokio::time::timeout(arguments.wait, outcome(&releases, &order)).await;
+        let waited = tokio::time::timeout(arguments.wait, wait_for_outcome(&releases, &order)).await;
         waited.context("the running program has not restarted; the next start tries the new one")??;
     }
     println!("this machine runs {}", releases.load()?.current.version);
@@ -70,7 +73,7 @@ async fn local(arguments: &UpgradeArgs, request: Request) -> Result<()> {
 }
 
 /// The process that runs on a data directory.
-fn holder(data_dir: &Path) -> Result<Option<Pid>> {
+fn lock_holder(data_dir: &Path) -> Result<Option<Pid>> {
     match datadir::lock(data_dir) {
         Ok(_) => Ok(None),
         Err(datadir::Error::Locked { pid, .. }) => {
@@ -80,12 +83,12 @@ fn holder(data_dir: &Path) -> Result<Option<Pid>> {
     }
 }
 
-async fn outcome(releases: &Releases, order: &str) -> Result<()> {
+async fn wait_for_outcome(releases: &Releases, order: &str) -> Result<()> {
     loop {
         match releases.load()?.outcome(order).map(|outcome| outcome.error.clone()) {
             Some(Some(error)) => bail!(error),
             Some(None) => return Ok(()),
-            None => tokio::time::sleep(POLL).await,
+            None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

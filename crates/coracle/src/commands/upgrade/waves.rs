@@ -13,10 +13,10 @@ use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
 
-use super::{POLL, read_release};
+use super::{POLL_INTERVAL, read_release};
 use crate::cli::UpgradeArgs;
 use crate::upgrade::release::{self, Version};
-use crate::upgrade::staging::Request;
+use crate::upgrade::staging::TrialRequest;
 use crate::upgrade::transfer;
 use crate::upgrade::wire::{self, Action, Order, Phase, Report};
 
@@ -29,8 +29,8 @@ struct Machine {
     /// Of its object.
     name: String,
     is_master: bool,
-    is_away: bool,
-    is_chosen: bool,
+    is_offline: bool,
+    is_selected: bool,
     report: Report,
 }
 
@@ -43,9 +43,9 @@ impl std::fmt::Display for Machine {
     }
 }
 
-pub(super) async fn run(arguments: &UpgradeArgs, request: Request) -> Result<()> {
+pub(super) async fn run(arguments: &UpgradeArgs, request: TrialRequest) -> Result<()> {
     let client =
-        coracle_client::remote(&arguments.cluster.kubeconfig_path(), &crate::server::agent("upgrade"))
+        coracle_client::remote(&arguments.cluster.kubeconfig_path(), &crate::server::user_agent("upgrade"))
             .await?;
     let cluster = Cluster {
         nodes: Api::all(client.clone()),
@@ -56,34 +56,34 @@ pub(super) async fn run(arguments: &UpgradeArgs, request: Request) -> Result<()>
         (Some(folder), _) => publish(&client, folder, &machines).await?,
         (None, Some(from)) => Action::RollBack { from: from.clone() },
         (None, None) => {
-            show(&machines);
+            print_status(&machines);
             return Ok(());
         }
     };
-    let order = Order { id: request.order, action, terms: request.terms };
-    let chosen = machines.iter().filter(|one| one.is_chosen);
-    let chosen =
-        chosen.filter(|one| arguments.rollback.as_ref().is_none_or(|from| one.report.version == *from));
-    let (away, present): (Vec<&Machine>, Vec<&Machine>) = chosen.partition(|one| one.is_away);
-    ensure!(!away.is_empty() || !present.is_empty(), "no master or node is concerned");
-    for wave in waves(&present, arguments.wave_size.get(), arguments.rollback.is_some()) {
-        cluster.give(&order, &wave).await?;
-        let done = tokio::time::timeout(arguments.wait, cluster.outcomes(&order, wave)).await;
+    let order = Order { id: request.order, action, terms: request.criteria };
+    let selected = machines.iter().filter(|one| one.is_selected);
+    let selected =
+        selected.filter(|one| arguments.rollback.as_ref().is_none_or(|from| one.report.version == *from));
+    let (offline, online): (Vec<&Machine>, Vec<&Machine>) = selected.partition(|one| one.is_offline);
+    ensure!(!offline.is_empty() || !online.is_empty(), "no master or node is concerned");
+    for wave in waves(&online, arguments.wave_size.get(), arguments.rollback.is_some()) {
+        cluster.send_order(&order, &wave).await?;
+        let done = tokio::time::timeout(arguments.wait, cluster.wait_for_outcomes(&order, wave)).await;
         done.context("the wave has not ended within --wait; its orders stand, and `coracle upgrade` shows how far they are")??;
     }
-    cluster.give(&order, &away).await?;
-    away.iter().for_each(|machine| println!("{machine} is away, and follows when it returns"));
+    cluster.send_order(&order, &offline).await?;
+    offline.iter().for_each(|machine| println!("{machine} is away, and follows when it returns"));
     Ok(())
 }
 
-fn show(machines: &[Machine]) {
+fn print_status(machines: &[Machine]) {
     println!("{:<32} {:<12} STATE", "MACHINE", "VERSION");
-    for machine in machines.iter().filter(|one| one.is_chosen) {
+    for machine in machines.iter().filter(|one| one.is_selected) {
         let Report { version, phase, message, .. } = &machine.report;
-        let away = if machine.is_away { " (away)" } else { "" };
+        let offline = if machine.is_offline { " (away)" } else { "" };
         println!(
             "{}",
-            format!("{:<32} {version:<12} {phase:?}{away} {message}", machine.to_string()).trim_end()
+            format!("{:<32} {version:<12} {phase:?}{offline} {message}", machine.to_string()).trim_end()
         );
     }
 }
@@ -103,18 +103,18 @@ async fn publish(client: &kube::Client, folder: &Path, machines: &[Machine]) -> 
 
 /// Refuses an upgrade after which a node would be ahead of a master, or more than one minor version behind.
 fn check_skew(machines: &[Machine], version: &str) -> Result<()> {
-    let wanted: Version = version.parse()?;
-    let chooses = |is_master| machines.iter().any(|one| one.is_chosen && one.is_master == is_master);
-    let (chooses_masters, chooses_nodes) = (chooses(true), chooses(false));
+    let target: Version = version.parse()?;
+    let selects = |is_master| machines.iter().any(|one| one.is_selected && one.is_master == is_master);
+    let (selects_masters, selects_nodes) = (selects(true), selects(false));
     for machine in machines {
-        let runs = &machine.report.version;
-        if machine.is_chosen {
-            release::check_step(runs, version).with_context(|| machine.to_string())?;
-        } else if machine.is_master && chooses_nodes && wanted.is_ahead_of(&runs.parse()?) {
-            bail!("{machine} runs {runs}: upgrade the masters first");
-        } else if !machine.is_master && chooses_masters && wanted.is_far_ahead_of(&runs.parse()?) {
+        let current = &machine.report.version;
+        if machine.is_selected {
+            release::check_upgrade_path(current, version).with_context(|| machine.to_string())?;
+        } else if machine.is_master && selects_nodes && target.is_ahead_of(&current.parse()?) {
+            bail!("{machine} runs {current}: upgrade the masters first");
+        } else if !machine.is_master && selects_masters && target.is_far_ahead_of(&current.parse()?) {
             bail!(
-                "{machine} runs {runs}, more than one minor version behind {version}: upgrade it first, or delete it"
+                "{machine} runs {current}, more than one minor version behind {version}: upgrade it first, or delete it"
             );
         }
     }
@@ -131,7 +131,7 @@ fn waves<'a>(machines: &[&'a Machine], size: usize, nodes_first: bool) -> Vec<Ve
     }
 }
 
-fn report(meta: &ObjectMeta) -> Option<Report> {
+fn parse_report(meta: &ObjectMeta) -> Option<Report> {
     serde_json::from_str(object::annotation(meta, wire::REPORT)?).ok()
 }
 
@@ -145,13 +145,13 @@ impl Cluster {
     async fn machines(&self, arguments: &UpgradeArgs) -> Result<Vec<Machine>> {
         let mut all = Vec::new();
         for master in self.masters.list_metadata(&ListParams::default().labels(wire::MASTER_LABEL)).await? {
-            let Some(report) = report(&master.metadata) else { continue };
+            let Some(report) = parse_report(&master.metadata) else { continue };
             let name = master.metadata.name.unwrap_or_default();
             all.push(Machine {
                 name,
                 is_master: true,
-                is_away: false,
-                is_chosen: !arguments.nodes_only,
+                is_offline: false,
+                is_selected: !arguments.nodes_only,
                 report,
             });
         }
@@ -159,31 +159,31 @@ impl Cluster {
         let selected =
             self.nodes.list_metadata(&selected).await?.into_iter().filter_map(|node| node.metadata.name);
         let selected: std::collections::HashSet<String> = selected.collect();
-        let mut silent = 0;
+        let mut unreported = 0;
         for node in self.nodes.list(&ListParams::default()).await? {
             let name = object::name(&node.metadata).to_owned();
             let is_named = arguments.nodes.is_empty() || arguments.nodes.contains(&name);
-            let is_chosen = !arguments.masters_only && is_named && selected.contains(&name);
+            let is_selected = !arguments.masters_only && is_named && selected.contains(&name);
             let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-            let is_away = conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown");
-            match report(&node.metadata) {
-                Some(report) => all.push(Machine { name, is_master: false, is_away, is_chosen, report }),
-                None => silent += usize::from(is_chosen),
+            let is_offline = conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown");
+            match parse_report(&node.metadata) {
+                Some(report) => all.push(Machine { name, is_master: false, is_offline, is_selected, report }),
+                None => unreported += usize::from(is_selected),
             }
         }
         let is_known = |name: &&String| all.iter().any(|one| !one.is_master && one.name == **name);
         if let Some(name) = arguments.nodes.iter().find(|name| !is_known(name)) {
             bail!("there is no node {name} that `coracle agent` runs");
         }
-        if silent > 0 {
+        if unreported > 0 {
             eprintln!(
-                "{silent} nodes report no version and are left out: they are not run by `coracle agent`"
+                "{unreported} nodes report no version and are left out: they are not run by `coracle agent`"
             );
         }
         Ok(all)
     }
 
-    async fn give(&self, order: &Order, machines: &[&Machine]) -> Result<()> {
+    async fn send_order(&self, order: &Order, machines: &[&Machine]) -> Result<()> {
         let patch =
             Patch::Merge(json!({"metadata": {"annotations": {wire::ORDER: serde_json::to_string(order)?}}}));
         let (params, patch) = (&PatchParams::default(), &patch);
@@ -198,11 +198,11 @@ impl Cluster {
     }
 
     /// Waits until all have carried out the order or failed, and prints that.
-    async fn outcomes(&self, order: &Order, mut waiting: Vec<&Machine>) -> Result<()> {
+    async fn wait_for_outcomes(&self, order: &Order, mut waiting: Vec<&Machine>) -> Result<()> {
         let mut failures = Vec::new();
         while !waiting.is_empty() {
-            tokio::time::sleep(POLL).await;
-            let reads = waiting.iter().map(|machine| self.report_of(machine));
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let reads = waiting.iter().map(|machine| self.fetch_report(machine));
             let reports: Vec<_> = stream::iter(reads).buffered(REQUESTS_MAX).collect().await;
             for (machine, report) in std::mem::take(&mut waiting).into_iter().zip(reports) {
                 match report.filter(|report| report.order == order.id) {
@@ -223,12 +223,12 @@ impl Cluster {
     }
 
     /// None also while the master that is asked restarts.
-    async fn report_of(&self, machine: &Machine) -> Option<Report> {
+    async fn fetch_report(&self, machine: &Machine) -> Option<Report> {
         let meta = match machine.is_master {
             true => self.masters.get_metadata(&machine.name).await.ok()?.metadata,
             false => self.nodes.get_metadata(&machine.name).await.ok()?.metadata,
         };
-        report(&meta)
+        parse_report(&meta)
     }
 }
 
@@ -237,14 +237,20 @@ mod tests {
     use super::*;
 
     /// Masters have names that begin with `m`.
-    fn machine(name: &str, version: &str, is_chosen: bool) -> Machine {
+    fn machine(name: &str, version: &str, is_selected: bool) -> Machine {
         let report = Report {
             version: version.into(),
             order: String::new(),
             phase: Phase::Idle,
             message: String::new(),
         };
-        Machine { name: name.into(), is_master: name.starts_with('m'), is_away: false, is_chosen, report }
+        Machine {
+            name: name.into(),
+            is_master: name.starts_with('m'),
+            is_offline: false,
+            is_selected,
+            report,
+        }
     }
 
     #[test]

@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 
 use self::network::{Home, sh};
 use crate::failover::in_own_network;
-use crate::{Process, coracle, output, started};
+use crate::{Process, coracle, output, spawn_until_line};
 
 /// Longest wait. TCP doubles its pauses with each loss, so on the worst link here a request can take a minute.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 const TOOLBOX: &str = "coracle.local/samples/toolbox:latest";
 
 fn may_run(name: &str) -> bool {
@@ -27,14 +27,14 @@ fn may_run(name: &str) -> bool {
 
 /// Tries until it works.
 fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         match attempt() {
             Ok(value) => {
-                eprintln!("{what}: {:.1?}", began.elapsed());
+                eprintln!("{what}: {:.1?}", started_at.elapsed());
                 return value;
             }
-            Err(why) => assert!(began.elapsed() < PATIENCE, "{what}: {why}"),
+            Err(why) => assert!(started_at.elapsed() < TIMEOUT, "{what}: {why}"),
         }
         std::thread::sleep(Duration::from_millis(200));
     }
@@ -80,7 +80,7 @@ impl Kubectl {
     fn deploy(&self, nodes: &[&str]) {
         let module = Path::new(env!("CORACLE_ROOT")).join("wasm-samples/prebuilt/hello.wasm");
         output(&self.0, &["image", "push", module.to_str().unwrap(), "default/web:1"]);
-        let of_node = |(node, node_port): (&&str, u16)| {
+        let for_node = |(node, node_port): (&&str, u16)| {
             let pod = |name: String, container: Value| {
                 json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
                     "spec": {"nodeName": node, "containers": [container]}})
@@ -97,14 +97,14 @@ impl Kubectl {
                 ),
             ]
         };
-        self.apply(&nodes.iter().zip(30_001..).flat_map(of_node).collect::<Vec<_>>());
+        self.apply(&nodes.iter().zip(30_001..).flat_map(for_node).collect::<Vec<_>>());
         until("pods to be ready", || self.run("wait --for=condition=Ready pods --all --timeout=10s"));
     }
 
     /// A pod of one node asks the Service of another by its name. So this needs the kubelet of the first too.
     fn fetch(&self, from: &str, to: &str) -> Result<(), String> {
-        let answer = self.run(&format!("exec box-{from} -- wget -q -T 15 -O - http://web-{to}/"))?;
-        containing(answer, &format!("web-{to}"))
+        let response = self.run(&format!("exec box-{from} -- wget -q -T 15 -O - http://web-{to}/"))?;
+        containing(response, &format!("web-{to}"))
     }
 
     fn connects(&self, from: &str, to: &str) {
@@ -136,7 +136,7 @@ fn masters(dir: &Path, addresses: &[&str], first_url: &str) -> (Vec<(Process, Ku
         if index > 0 {
             server.args(["--join", first_url, "--token", &output(&first, &["token"])]);
         }
-        (started(server, "kubeconfig: ").0, Kubectl(data))
+        (spawn_until_line(server, "kubeconfig: ").0, Kubectl(data))
     };
     (addresses.iter().enumerate().map(start).collect(), output(&first, &["token", "create", "--agent"]))
 }
@@ -158,7 +158,7 @@ fn devices_behind_routers_are_nodes_like_others() {
         // The two devices are at different masters.
         device(&homes[1], dir.path(), "b", ("https://192.0.2.2:443", &token)),
     ];
-    let _agents = agents.map(|agent| started(agent, "node ").0);
+    let _agents = agents.map(|agent| spawn_until_line(agent, "node ").0);
     let kubectl = &masters[2].1;
     kubectl.deploy(&["a", "b", "near"]);
     let pods = kubectl.pods();
@@ -202,7 +202,7 @@ fn kubelets_answer(kubectl: &Kubectl, dir: &Path) {
     kubectl.run(&format!("cp box-a:/tmp/file {}", back.display())).unwrap();
     assert!(std::fs::read(sent).unwrap() == std::fs::read(back).unwrap());
 
-    let _forward = started(kubectl.command("port-forward web-b 8080"), "Forwarding from");
+    let _forward = spawn_until_line(kubectl.command("port-forward web-b 8080"), "Forwarding from");
     containing(run(Command::new("curl").args(["-fsS", "http://127.0.0.1:8080/"])).unwrap(), "web-b").unwrap();
 }
 
@@ -249,12 +249,12 @@ fn links_go_bad(kubectl: &Kubectl, homes: &mut [Home; 2]) {
     kubectl.connects("a", "b");
     kubectl.connects("b", "near");
 
-    homes[0].delay(Duration::from_millis(400));
-    homes[0].lose(30);
+    homes[0].set_latency(Duration::from_millis(400));
+    homes[0].set_loss(30);
     kubectl.prints("logs box-a", "begun");
     kubectl.connects("b", "a");
-    homes[0].delay(Duration::ZERO);
-    homes[0].lose(0);
+    homes[0].set_latency(Duration::ZERO);
+    homes[0].set_loss(0);
     kubectl.connects("a", "b");
 }
 
@@ -268,17 +268,17 @@ fn a_device_is_back_after_an_hour_without_its_link() {
     let (dir, home) = (tempfile::tempdir().unwrap(), Home::new(1));
     let mut up = coracle(dir.path(), &["up", "--ephemeral", "--bind-address", "192.0.2.1"]);
     up.env("TMPDIR", dir.path());
-    let (_up, kubeconfig) = started(up, "kubeconfig: ");
+    let (_up, kubeconfig) = spawn_until_line(up, "kubeconfig: ");
     let kubectl = Kubectl(Path::new(&kubeconfig).parent().unwrap().to_owned());
     let token = output(&kubectl.0, &["token", "create", "--agent"]);
     let mut agent = device(&home, dir.path(), "a", ("https://192.0.2.1:6443", &token));
     agent.arg("--autonomous");
-    let _agent = started(agent, "node ");
+    let _agent = spawn_until_line(agent, "node ");
     kubectl.deploy(&["a", "node-1"]);
     kubectl.connects("a", "node-1");
     let pods = kubectl.pods();
 
-    home.lose(100);
+    home.set_loss(100);
     let advance = |time| output(&kubectl.0, &["clock", "--advance", time, "--kubeconfig", &kubeconfig]);
     until("the node to be missed", || {
         advance("5m");
@@ -287,7 +287,7 @@ fn a_device_is_back_after_an_hour_without_its_link() {
     advance("1h");
     containing(home.device.sh("curl -fsS -m 10 http://127.0.0.1:30001/"), "web-a").unwrap();
 
-    home.lose(0);
+    home.set_loss(0);
     kubectl.connects("node-1", "a");
     until("the node to be ready", || kubectl.run("wait --for=condition=Ready node/a --timeout=10s"));
     assert_eq!(kubectl.pods(), pods);
@@ -313,8 +313,8 @@ fn masters_are_reached_over_ipv6_and_through_a_proxy() {
         .env_remove("no_proxy");
     let near =
         ["agent", "--node-name", "near", "--node-ip", "2001:db8::10", "--server", url, "--token", &token];
-    let _agents =
-        [behind_proxy, coracle(&dir.path().join("near"), &near)].map(|agent| started(agent, "node ").0);
+    let _agents = [behind_proxy, coracle(&dir.path().join("near"), &near)]
+        .map(|agent| spawn_until_line(agent, "node ").0);
     let kubectl = &masters[1].1;
     kubectl.deploy(&["a", "near"]);
     kubectl.connects("a", "near");

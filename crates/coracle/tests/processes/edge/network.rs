@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::{Process, started};
+use crate::{Process, spawn_until_line};
 
 /// A router lets out what its home sends, and lets in only the answers.
 const ROUTER_RULES: &str = "
@@ -36,7 +36,7 @@ impl Namespace {
     fn new() -> Self {
         let mut holder = Command::new("unshare");
         holder.args(["-n", "sh", "-c", "ip link set lo up && echo ready && exec cat"]).stdin(Stdio::piped());
-        Self(started(holder, "ready").0)
+        Self(spawn_until_line(holder, "ready").0)
     }
 
     fn pid(&self) -> u32 {
@@ -81,7 +81,7 @@ impl Home {
         let mut wire = Command::new("python3");
         wire.args(["-c", include_str!("delay.py"), &format!("near{n}"), &format!("far{n}")]);
         wire.stdin(Stdio::piped());
-        let wire = started(wire, "ready").0;
+        let wire = spawn_until_line(wire, "ready").0;
         router.sh(&format!(
             "ip link add lan type veth peer name eth0 netns {}
              ip address add 192.168.1.1/24 dev lan
@@ -116,7 +116,7 @@ impl Home {
     }
 
     /// From now on so many of a hundred packets are lost, in each direction.
-    pub(super) fn lose(&self, percent: u8) {
+    pub(super) fn set_loss(&self, percent: u8) {
         self.router.sh("nft flush chain ip router faults");
         if percent > 0 {
             self.router.sh(&format!(
@@ -127,7 +127,7 @@ impl Home {
     }
 
     /// From now on a round trip takes so much longer.
-    pub(super) fn delay(&mut self, round_trip: Duration) {
+    pub(super) fn set_latency(&mut self, round_trip: Duration) {
         writeln!(self.wire.0.stdin.as_mut().unwrap(), "{}", round_trip.as_secs_f64() / 2.0).unwrap();
     }
 

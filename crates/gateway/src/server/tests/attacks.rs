@@ -10,7 +10,7 @@ const SMUGGLED: &str = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
 
 #[tokio::test]
 async fn a_request_that_can_be_read_in_two_ways_is_refused() {
-    let gateway = Gateway::of_rule(rule("web")).await;
+    let gateway = Gateway::with_rule(rule("web")).await;
     let post = "POST / HTTP/1.1\r\nhost: a\r\n";
     for head in [
         format!("{post}content-length: 40\r\ntransfer-encoding: chunked"),
@@ -43,7 +43,7 @@ async fn a_request_that_can_be_read_in_two_ways_is_refused() {
 
 #[tokio::test]
 async fn http2_cannot_write_into_http1() {
-    let gateway = Gateway::of_rule(rule("web")).await;
+    let gateway = Gateway::with_rule(rule("web")).await;
     let sender = gateway.http2().await;
     let send = async |request: http::request::Builder| {
         let (answer, mut body) = sender.clone().send_request(request.body(()).unwrap(), false).unwrap();
@@ -62,7 +62,7 @@ async fn http2_cannot_write_into_http1() {
 
 #[tokio::test]
 async fn a_client_cannot_speak_as_the_gateway() {
-    let gateway = Gateway::of_rule(rule("web")).await;
+    let gateway = Gateway::with_rule(rule("web")).await;
     let lies = "x-forwarded-for: 6.6.6.6\r\nx_forwarded_for: 6.6.6.6\r\nforwarded: for=6.6.6.6\r\nx-real-ip: 6.6.6.6\r\n";
     let tricks = "connection: x-forwarded-for, host, x-hop, upgrade\r\nx-hop: 1\r\nupgrade: h2c\r\n";
     let answer = gateway.get("a", "/", &format!("{lies}{tricks}")).await;
@@ -98,7 +98,7 @@ async fn rewrites_inject_no_header_and_leave_no_directory() {
 
 #[tokio::test]
 async fn heads_and_bodies_are_bounded() {
-    let gateway = Gateway::of_rule(Rule { body_bytes_max: Some(4), ..rule("web") }).await;
+    let gateway = Gateway::with_rule(Rule { body_bytes_max: Some(4), ..rule("web") }).await;
     assert_eq!(status(&gateway.get("a", "/", &format!("x: {}\r\n", "a".repeat(70_000))).await), 431);
     assert_eq!(status(&gateway.get("a", "/", &"x: a\r\n".repeat(200)).await), 431);
     let post = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n";
@@ -113,7 +113,7 @@ async fn heads_and_bodies_are_bounded() {
 
 #[tokio::test]
 async fn rapid_resets_end_the_connection() {
-    let gateway = Gateway::of_rule(rule("web")).await;
+    let gateway = Gateway::with_rule(rule("web")).await;
     let frame = |type_: u8, flags: u8, stream: u32, payload: &[u8]| {
         [&[0, 0, payload.len() as u8, type_, flags][..], &stream.to_be_bytes(), payload].concat()
     };
@@ -133,7 +133,7 @@ async fn rapid_resets_end_the_connection() {
 #[tokio::test]
 async fn slow_clients_lose_their_connections() {
     let timeouts = Timeouts { idle: Some(Duration::from_secs(1)), ..Timeouts::default() };
-    let gateway = Gateway::of_rule(Rule { timeouts, ..rule("web") }).await;
+    let gateway = Gateway::with_rule(Rule { timeouts, ..rule("web") }).await;
     let dripping = async {
         let (mut from, mut to) = gateway.connect().await.into_split();
         tokio::spawn(async move {
@@ -153,6 +153,6 @@ async fn slow_clients_lose_their_connections() {
     let (dripping, unfinished, silent) = tokio::join!(dripping, unfinished, gateway.send(""));
     assert_eq!((status(&dripping), status(&unfinished), &*silent), (408, 408, ""));
     // All places come back, also that of the client that does not read. Each port holds one for its next.
-    let places = gateway.server.connections.acquire_many(gateway.server.connections_max - 2);
-    assert!(tokio::time::timeout(Duration::from_secs(60), places).await.is_ok());
+    let permits = gateway.server.connections.acquire_many(gateway.server.connections_max - 2);
+    assert!(tokio::time::timeout(Duration::from_secs(60), permits).await.is_ok());
 }

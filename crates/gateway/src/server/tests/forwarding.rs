@@ -10,7 +10,7 @@ use super::*;
 
 #[tokio::test]
 async fn connections_are_kept_on_both_sides_and_survive_being_idle() {
-    let gateway = Gateway::of_rule(rule("web")).await;
+    let gateway = Gateway::with_rule(rule("web")).await;
     let mut stream = gateway.connect().await;
     stream
         .write_all(b"GET /1 HTTP/1.1\r\nhost: a:81\r\n\r\nGET /2 HTTP/1.1\r\nhost: a\r\n\r\nGET /3 HT")
@@ -32,7 +32,7 @@ async fn connections_are_kept_on_both_sides_and_survive_being_idle() {
 
 #[tokio::test]
 async fn bodies_stream_both_ways_and_upgrades_become_tunnels() {
-    let gateway = Gateway::of_rule(rule("web")).await;
+    let gateway = Gateway::with_rule(rule("web")).await;
     let mut stream = gateway.connect().await;
     stream
         .write_all(b"POST /stream HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n3\r\none\r\n")
@@ -73,8 +73,8 @@ async fn grpc_has_its_trailers_and_its_own_errors() {
 
 #[tokio::test]
 async fn tls_has_a_certificate_before_any_is_issued() {
-    let gateway = Gateway::of_rule(rule("web")).await;
-    let mut config = coracle_pki::tls::credulous_client(None).unwrap();
+    let gateway = Gateway::with_rule(rule("web")).await;
+    let mut config = coracle_pki::tls::insecure_client(None).unwrap();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let socket = TcpStream::connect(gateway.https).await.unwrap();
     let tls = tokio_rustls::TlsConnector::from(Arc::new(config))
@@ -96,7 +96,7 @@ async fn only_what_is_safe_is_sent_again() {
     let post = |path: &str| {
         format!("POST {path} HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\nconnection: close\r\n\r\nx")
     };
-    let gateway = Gateway::of_rule(rule("mixed")).await;
+    let gateway = Gateway::with_rule(rule("mixed")).await;
     for _ in 0..4 {
         assert_eq!(
             field(&gateway.send(&post("/")).await, "body"),
@@ -105,11 +105,11 @@ async fn only_what_is_safe_is_sent_again() {
         );
     }
     assert_eq!(status(&gateway.get("a", "/flaky", "").await), 200);
-    let gateway = Gateway::of_rule(rule("web")).await;
+    let gateway = Gateway::with_rule(rule("web")).await;
     assert_eq!(status(&gateway.send(&post("/flaky")).await), 502);
     assert_eq!(gateway.paths_seen(), ["/flaky"]);
     for (service, expected) in [("dead", 502), ("empty", 503)] {
-        assert_eq!(status(&Gateway::of_rule(rule(service)).await.get("a", "/", "").await), expected);
+        assert_eq!(status(&Gateway::with_rule(rule(service)).await.get("a", "/", "").await), expected);
     }
 }
 
@@ -119,7 +119,7 @@ async fn an_answer_that_is_late_or_cut_never_looks_complete() {
     for timeouts in
         [Timeouts { request: limit, ..Timeouts::default() }, Timeouts { idle: limit, ..Timeouts::default() }]
     {
-        let gateway = Gateway::of_rule(Rule { timeouts, ..rule("web") }).await;
+        let gateway = Gateway::with_rule(Rule { timeouts, ..rule("web") }).await;
         let (late, stalled, cut) = tokio::join!(
             gateway.get("a", "/hang", ""),
             gateway.get("a", "/stall", ""),
@@ -132,7 +132,7 @@ async fn an_answer_that_is_late_or_cut_never_looks_complete() {
 
 #[tokio::test]
 async fn an_upload_that_is_reset_never_looks_complete() {
-    let gateway = Gateway::of_rule(rule("web")).await;
+    let gateway = Gateway::with_rule(rule("web")).await;
     let mut sender = gateway.http2().await;
     let (_answer, mut body) =
         sender.send_request(Request::post("http://a/cut-upload").body(()).unwrap(), false).unwrap();
@@ -146,7 +146,7 @@ async fn an_upload_that_is_reset_never_looks_complete() {
 #[tokio::test]
 async fn a_cookie_keeps_a_client_with_its_endpoint() {
     let affinity = Some(CookieAffinity { name: "s".into(), attributes: "; Path=/".into() });
-    let gateway = Gateway::of_rule(Rule { affinity, ..rule("two") }).await;
+    let gateway = Gateway::with_rule(Rule { affinity, ..rule("two") }).await;
     let (first, second) =
         (gateway.get("a", "/", "").await, gateway.get("a", "/", "cookie: s=gone\r\n").await);
     assert_ne!(field(&first, "set-cookie").unwrap(), field(&second, "set-cookie").unwrap());
@@ -162,7 +162,7 @@ async fn a_cookie_keeps_a_client_with_its_endpoint() {
 #[tokio::test]
 async fn a_mirror_gets_the_body_too() {
     let filters = vec![Filter::Mirror { target: port("two"), numerator: 1, denominator: 1 }];
-    let gateway = Gateway::of_rule(Rule { filters, ..rule("web") }).await;
+    let gateway = Gateway::with_rule(Rule { filters, ..rule("web") }).await;
     gateway.send("POST /m HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\nconnection: close\r\n\r\nxy").await;
     soon(|| (gateway.paths_seen().len() == 2).then_some(())).await;
     assert!(gateway.seen.requests.lock().iter().all(|(_, body)| body == "xy"));
@@ -191,7 +191,7 @@ async fn trusted_proxies_name_the_client() {
 
 #[tokio::test]
 async fn draining_lets_a_request_end_and_takes_no_new_one() {
-    let gateway = Gateway::of_rule(rule("web")).await;
+    let gateway = Gateway::with_rule(rule("web")).await;
     let (mut stream, address) = (gateway.connect().await, gateway.http);
     stream.write_all(b"POST /stream HTTP/1.1\r\nhost: a\r\ncontent-length: 6\r\n\r\none").await.unwrap();
     read_until(&mut stream, "one").await;

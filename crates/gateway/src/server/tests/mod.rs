@@ -53,7 +53,7 @@ struct Seen {
 
 impl Gateway {
     /// With one route, for every request.
-    async fn of_rule(rule: Rule) -> Self {
+    async fn with_rule(rule: Rule) -> Self {
         Self::start(vec![route(Host::Any, PathMatch::default(), rule)], Settings::default()).await
     }
 
@@ -165,7 +165,12 @@ fn endpoints(service: &str) -> Endpoints {
         node_port: 0,
         endpoints,
     };
-    Endpoints::of(&services::Service { ports: vec![port], ..services::Service::default() }, 80, "node", false)
+    Endpoints::from_service(
+        &services::Service { ports: vec![port], ..services::Service::default() },
+        80,
+        "node",
+        false,
+    )
 }
 
 fn status(answer: &str) -> u16 {

@@ -57,7 +57,7 @@ async fn prefixes_are_replaced_by_whole_segments() {
 
 #[tokio::test]
 async fn redirects_lead_to_ports_that_the_client_can_reach() {
-    let gateway = Gateway::of_rule(Rule { filters: vec![Filter::RequireTls], ..rule("web") }).await;
+    let gateway = Gateway::with_rule(Rule { filters: vec![Filter::RequireTls], ..rule("web") }).await;
     let direct =
         gateway.get(&format!("a:{}", gateway.http.port()), "/p?q", "x-forwarded-proto: https\r\n").await;
     assert_eq!(
@@ -67,7 +67,7 @@ async fn redirects_lead_to_ports_that_the_client_can_reach() {
     assert_eq!(field(&gateway.get("a", "/", "").await, "location"), Some("https://a/"));
     let redirect = Redirect { host: Some("b".into()), port: Some(81), status: 301, ..Redirect::default() };
     let gateway =
-        Gateway::of_rule(Rule { filters: vec![Filter::Redirect(redirect)], ..Rule::default() }).await;
+        Gateway::with_rule(Rule { filters: vec![Filter::Redirect(redirect)], ..Rule::default() }).await;
     assert_eq!(field(&gateway.get("a", "/p", "").await, "location"), Some("http://b:81/p"));
 }
 
@@ -79,7 +79,7 @@ async fn only_allowed_origins_may_read() {
         allows_credentials: true,
         ..Cors::default()
     };
-    let gateway = Gateway::of_rule(Rule { filters: vec![Filter::Cors(cors)], ..rule("web") }).await;
+    let gateway = Gateway::with_rule(Rule { filters: vec![Filter::Cors(cors)], ..rule("web") }).await;
     for (origin, is_allowed) in [
         ("https://x.y.a.test", true),
         ("https://a.test", false),

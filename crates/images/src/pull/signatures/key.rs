@@ -24,7 +24,7 @@ impl PublicKey {
     ///
     /// # Errors
     /// When there is none, or one of an unknown sort.
-    pub(super) fn all(pem: &[u8]) -> Result<Vec<Self>, String> {
+    pub(super) fn from_pem(pem: &[u8]) -> Result<Vec<Self>, String> {
         let found = SubjectPublicKeyInfoDer::pem_slice_iter(pem);
         let keys: Vec<Self> = found
             .map(|der| Self::parse(&der.map_err(|error| format!("{error:?}"))?))

@@ -59,12 +59,12 @@ pub enum SignatureError {
     #[error("the image policy rejects {0}")]
     Rejected(String),
     /// There is no signature by one of the keys.
-    #[error("the image policy wants a signature that {name} does not have: {why}")]
+    #[error("the image policy wants a signature that {name} does not have: {reason}")]
     Unsigned {
         /// The image.
         name: String,
         /// What was found instead.
-        why: String,
+        reason: String,
     },
 }
 
@@ -84,15 +84,15 @@ pub(crate) async fn check(
         match requirement {
             Requirement::InsecureAcceptAnything => {}
             Requirement::Reject => return Err(SignatureError::Rejected(name.to_string()).into()),
-            Requirement::SigstoreSigned(wanted) => {
+            Requirement::SigstoreSigned(required) => {
                 let folder = path.parent().unwrap_or(path);
-                let keys = wanted.keys(folder).map_err(unusable)?;
+                let keys = required.keys(folder).map_err(unusable)?;
                 if signatures.is_none() {
                     signatures = Some(fetch(session, digest).await?);
                 }
                 let found = signatures.as_deref().unwrap_or_default();
-                judge(found, &keys, wanted.signed_identity.as_ref(), name, digest)
-                    .map_err(|why| SignatureError::Unsigned { name: name.to_string(), why })?;
+                verify(found, &keys, required.signed_identity.as_ref(), name, digest)
+                    .map_err(|reason| SignatureError::Unsigned { name: name.to_string(), reason })?;
             }
         }
     }
@@ -100,13 +100,13 @@ pub(crate) async fn check(
 }
 
 /// What was signed, and the signature.
-struct Signed {
+struct SignedPayload {
     payload: Vec<u8>,
     signature: Vec<u8>,
 }
 
 /// Everything that cosign has put beside an image.
-async fn fetch(session: &Session, digest: Digest) -> Result<Vec<Signed>, RegistryError> {
+async fn fetch(session: &Session, digest: Digest) -> Result<Vec<SignedPayload>, RegistryError> {
     let tag = format!("sha256-{}.sig", digest.to_hex());
     let body = match session.manifest(&tag).await {
         Ok((body, _)) => body,
@@ -119,7 +119,7 @@ async fn fetch(session: &Session, digest: Digest) -> Result<Vec<Signed>, Registr
         let signature = layer.annotations.get(SIGNATURE).and_then(|text| STANDARD.decode(text).ok());
         if let Some(signature) = signature {
             let payload = session.small_blob(&layer.digest).await?.to_vec();
-            found.push(Signed { payload, signature });
+            found.push(SignedPayload { payload, signature });
         }
     }
     Ok(found)
@@ -152,25 +152,25 @@ struct SignedImage {
 }
 
 /// Whether one of the signatures is by one of the keys, for this image, under this name.
-fn judge(
-    found: &[Signed],
+fn verify(
+    found: &[SignedPayload],
     keys: &[PublicKey],
     identity: Option<&Identity>,
     name: &Reference,
     digest: Digest,
 ) -> Result<(), String> {
-    let mut why = "it has no signature by cosign".to_owned();
-    for Signed { payload, signature } in found {
+    let mut reason = "it has no signature by cosign".to_owned();
+    for SignedPayload { payload, signature } in found {
         if !keys.iter().any(|key| key.verifies(payload, signature)) {
-            why = "its signatures are by other keys".to_owned();
+            reason = "its signatures are by other keys".to_owned();
             continue;
         }
         let Ok(Payload { critical }) = serde_json::from_slice::<Payload>(payload) else {
-            why = "what was signed cannot be read".to_owned();
+            reason = "what was signed cannot be read".to_owned();
             continue;
         };
         if critical.kind != TYPE || critical.image.digest != digest.to_string() {
-            why = format!("the signature is for {}", critical.image.digest);
+            reason = format!("the signature is for {}", critical.image.digest);
             continue;
         }
         match identity
@@ -178,10 +178,10 @@ fn judge(
             .accepts(name, &critical.identity.reference)
         {
             true => return Ok(()),
-            false => why = format!("the signature is for the name {:?}", critical.identity.reference),
+            false => reason = format!("the signature is for the name {:?}", critical.identity.reference),
         }
     }
-    Err(why)
+    Err(reason)
 }
 
 #[cfg(test)]

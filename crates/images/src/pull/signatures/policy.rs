@@ -11,7 +11,7 @@ use super::PublicKey;
 use crate::Reference;
 
 /// The transport that registries are.
-const REGISTRIES: &str = "docker";
+const DOCKER_TRANSPORT: &str = "docker";
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -78,7 +78,7 @@ impl Policy {
 
     /// What is wanted of an image, by the most precise scope.
     pub(super) fn requirements(&self, name: &Reference) -> &[Requirement] {
-        let Some(scopes) = self.transports.get(REGISTRIES) else { return &self.default };
+        let Some(scopes) = self.transports.get(DOCKER_TRANSPORT) else { return &self.default };
         let found = scopes_of(name).into_iter().find_map(|scope| scopes.get(&scope));
         found.unwrap_or(&self.default)
     }
@@ -113,11 +113,11 @@ impl SigstoreSigned {
         for path in self.key_path.iter().chain(&self.key_paths) {
             let path = folder.join(path);
             let pem = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-            keys.extend(PublicKey::all(&pem).map_err(|error| format!("{}: {error}", path.display()))?);
+            keys.extend(PublicKey::from_pem(&pem).map_err(|error| format!("{}: {error}", path.display()))?);
         }
         for data in self.key_data.iter().chain(&self.key_datas) {
             let pem = STANDARD.decode(data).map_err(|error| format!("keyData: {error}"))?;
-            keys.extend(PublicKey::all(&pem).map_err(|error| format!("keyData: {error}"))?);
+            keys.extend(PublicKey::from_pem(&pem).map_err(|error| format!("keyData: {error}"))?);
         }
         if keys.is_empty() { Err("sigstoreSigned names no key".to_owned()) } else { Ok(keys) }
     }
@@ -130,7 +130,7 @@ impl Identity {
         let same_repository = |repository: &str| reference.repository() == repository;
         // Parsing completes a name without a tag: one that was not there is not signed.
         let has_tag = signed.rsplit_once(':').is_some_and(|(_, tag)| !tag.contains('/'));
-        let exact = |wanted: &Reference| has_tag && reference == *wanted;
+        let exact = |expected: &Reference| has_tag && reference == *expected;
         let default = |name: &Reference| match name.digest() {
             Some(_) => same_repository(&name.repository()),
             None => exact(name),
@@ -140,7 +140,7 @@ impl Identity {
             Self::MatchExact => exact(name),
             Self::MatchRepository => same_repository(&name.repository()),
             Self::ExactReference { docker_reference } => {
-                docker_reference.parse().is_ok_and(|wanted| exact(&wanted))
+                docker_reference.parse().is_ok_and(|expected| exact(&expected))
             }
             Self::ExactRepository { docker_repository } => {
                 docker_repository.parse::<Reference>().is_ok_and(|r| same_repository(&r.repository()))

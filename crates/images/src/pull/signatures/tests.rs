@@ -27,22 +27,23 @@ impl Signer {
         format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", STANDARD.encode(der))
     }
 
-    fn sign(&self, name: &str, digest: Digest) -> Signed {
+    fn sign(&self, name: &str, digest: Digest) -> SignedPayload {
         let payload = format!(
             r#"{{"critical":{{"identity":{{"docker-reference":"{name}"}},"image":{{"docker-manifest-digest":"{digest}"}},"type":"{TYPE}"}},"optional":null}}"#
         );
         let signature = self.0.sign(&self.1, payload.as_bytes()).unwrap().as_ref().to_vec();
-        Signed { payload: payload.into_bytes(), signature }
+        SignedPayload { payload: payload.into_bytes(), signature }
     }
 }
 
 #[test]
 fn only_a_signature_by_the_key_for_the_image_counts() {
     let (signer, other) = (Signer::new(), Signer::new());
-    let keys = PublicKey::all(signer.pem().as_bytes()).unwrap();
+    let keys = PublicKey::from_pem(signer.pem().as_bytes()).unwrap();
     let (image, else_) = (Digest::of(b"image"), Digest::of(b"another"));
     let name: Reference = "a.io/x:1".parse().unwrap();
-    let judge = |found: &[Signed]| judge(found, &keys, Some(&Identity::MatchRepository), &name, image);
+    let judge =
+        |found: &[SignedPayload]| verify(found, &keys, Some(&Identity::MatchRepository), &name, image);
     assert!(judge(&[]).unwrap_err().contains("no signature"));
     assert!(judge(&[other.sign("a.io/x", image)]).unwrap_err().contains("other keys"));
     assert!(judge(&[signer.sign("a.io/x", else_)]).unwrap_err().contains(&else_.to_string()));
@@ -55,6 +56,6 @@ fn only_a_signature_by_the_key_for_the_image_counts() {
 
 #[test]
 fn keys_that_are_none() {
-    assert!(PublicKey::all(b"").is_err());
-    assert!(PublicKey::all(b"-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n").is_err());
+    assert!(PublicKey::from_pem(b"").is_err());
+    assert!(PublicKey::from_pem(b"-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n").is_err());
 }

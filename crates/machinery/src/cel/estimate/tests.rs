@@ -176,7 +176,7 @@ fn what_may_be_absent_costs_what_kube_apiserver_says() {
         ("self.l[?0].optMap(v, v == 'a').hasValue()", 22),
     ];
     for (source, expected) in table {
-        assert_eq!(cost(source, &[("self", Size::Of(&schema))]), expected, "{source}");
+        assert_eq!(cost(source, &[("self", Size::Schema(&schema))]), expected, "{source}");
     }
 }
 
@@ -293,7 +293,7 @@ fn rules_cost_what_their_schema_allows() {
             let root = json!({"type": "object", "properties": {"value": schema(&text, limit)}});
             let root = from_crd(&root).unwrap();
             let schema = root.child("value").unwrap();
-            let variables = [("self", Size::Of(schema)), ("oldSelf", Size::Of(schema))];
+            let variables = [("self", Size::Schema(schema)), ("oldSelf", Size::Schema(schema))];
             assert_eq!(cost(rule, &variables), expected, "{rule} of {text} with {limit:?}");
         }
     }
@@ -307,7 +307,7 @@ fn rules_are_as_dear_as_their_values_are_unbounded() {
         "texts": texts, "few": few, "text": {"type": "string"}, "short": {"type": "string", "maxLength": 32},
         "n": {"type": "integer"}, "map": {"type": "object", "additionalProperties": {"type": "string"}}}});
     let schema = from_crd(&schema).unwrap();
-    let cost = |source: &str| cost(source, &[("self", Size::Of(&schema))]);
+    let cost = |source: &str| cost(source, &[("self", Size::Schema(&schema))]);
     let cheap = [
         "self.n > 3 && self.n < 9",
         "self.text == 'a'",

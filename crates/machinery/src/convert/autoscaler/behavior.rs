@@ -3,12 +3,12 @@
 
 use serde_json::{Map, Value};
 
-use super::{array, ordered};
+use super::{array, ordered_object};
 use crate::view::{at, list};
 
 /// Scaling rules as the annotation writes them.
-pub(super) fn text(behavior: &Value) -> String {
-    ordered(&[
+pub(super) fn to_annotation(behavior: &Value) -> String {
+    ordered_object(&[
         ("ScaleUp", Some(rules_text(at(behavior, "scaleUp")))),
         ("ScaleDown", Some(rules_text(at(behavior, "scaleDown")))),
     ])
@@ -23,14 +23,14 @@ fn rules_text(rules: &Value) -> String {
         "null".to_owned()
     } else {
         array(policies.iter().map(|policy| {
-            ordered(&[
+            ordered_object(&[
                 ("Type", Some(at(policy, "type").to_string())),
                 ("Value", Some(at(policy, "value").to_string())),
                 ("PeriodSeconds", Some(at(policy, "periodSeconds").to_string())),
             ])
         }))
     };
-    ordered(&[
+    ordered_object(&[
         ("StabilizationWindowSeconds", Some(at(rules, "stabilizationWindowSeconds").to_string())),
         ("SelectPolicy", Some(at(rules, "selectPolicy").to_string())),
         ("Policies", Some(policies)),
@@ -39,13 +39,13 @@ fn rules_text(rules: &Value) -> String {
 }
 
 /// The scaling rules that an annotation says; what is `null` is left out.
-pub(super) fn of(note: &Value) -> Value {
-    let Value::Object(members) = note else { return note.clone() };
+pub(super) fn from_annotation(annotation: &Value) -> Value {
+    let Value::Object(members) = annotation else { return annotation.clone() };
     let mut out = Map::new();
     for (name, value) in members.iter().filter(|(_, value)| !value.is_null()) {
         let value = match value {
-            Value::Object(_) => of(value),
-            Value::Array(items) => items.iter().map(of).collect(),
+            Value::Object(_) => from_annotation(value),
+            Value::Array(items) => items.iter().map(from_annotation).collect(),
             other => other.clone(),
         };
         out.insert(field(name), value);

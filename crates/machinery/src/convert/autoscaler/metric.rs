@@ -3,7 +3,7 @@
 use coracle_api::quantity::Quantity;
 use serde_json::{Map, Value, json};
 
-use super::{copy, ordered, some};
+use super::{copy, json_if_set, ordered_object};
 use crate::view::{at, has, list, text};
 
 /// The field in which a metric of a type says more.
@@ -19,102 +19,110 @@ fn field(metric: &Value) -> &'static str {
 }
 
 /// A wanted metric as the old form writes it.
-pub(super) fn spec_text(metric: &Value) -> String {
+pub(super) fn spec_to_v1(metric: &Value) -> String {
     let field = field(metric);
     let source = at(metric, field);
     let (target, id) = (at(source, "target"), at(source, "metric"));
     let body = match field {
-        "object" => ordered(&[
+        "object" => ordered_object(&[
             ("target", Some(reference_text(at(source, "describedObject")))),
             ("metricName", Some(at(id, "name").to_string())),
             ("targetValue", Some(value_or_zero(target, "value"))),
             ("selector", selector_text(at(id, "selector"))),
-            ("averageValue", some(at(target, "averageValue"))),
+            ("averageValue", json_if_set(at(target, "averageValue"))),
         ]),
-        "pods" => ordered(&[
+        "pods" => ordered_object(&[
             ("metricName", Some(at(id, "name").to_string())),
             ("targetAverageValue", Some(value_or_zero(target, "averageValue"))),
             ("selector", selector_text(at(id, "selector"))),
         ]),
-        "resource" | "containerResource" => ordered(&[
+        "resource" | "containerResource" => ordered_object(&[
             ("name", Some(at(source, "name").to_string())),
-            ("targetAverageUtilization", some(at(target, "averageUtilization"))),
-            ("targetAverageValue", some(at(target, "averageValue"))),
-            ("container", some(at(source, "container"))),
+            ("targetAverageUtilization", json_if_set(at(target, "averageUtilization"))),
+            ("targetAverageValue", json_if_set(at(target, "averageValue"))),
+            ("container", json_if_set(at(source, "container"))),
         ]),
-        "external" => ordered(&[
+        "external" => ordered_object(&[
             ("metricName", Some(at(id, "name").to_string())),
             ("metricSelector", selector_text(at(id, "selector"))),
-            ("targetValue", some(at(target, "value"))),
-            ("targetAverageValue", some(at(target, "averageValue"))),
+            ("targetValue", json_if_set(at(target, "value"))),
+            ("targetAverageValue", json_if_set(at(target, "averageValue"))),
         ]),
-        _ => return ordered(&[("type", some(at(metric, "type")))]),
+        _ => return ordered_object(&[("type", json_if_set(at(metric, "type")))]),
     };
-    ordered(&[("type", some(at(metric, "type"))), (field, Some(body))])
+    ordered_object(&[("type", json_if_set(at(metric, "type"))), (field, Some(body))])
 }
 
 /// A present metric as the old form writes it.
-pub(super) fn status_text(metric: &Value) -> String {
+pub(super) fn status_to_v1(metric: &Value) -> String {
     let field = field(metric);
     let source = at(metric, field);
     let (current, id) = (at(source, "current"), at(source, "metric"));
     let body = match field {
-        "object" => ordered(&[
+        "object" => ordered_object(&[
             ("target", Some(reference_text(at(source, "describedObject")))),
             ("metricName", Some(at(id, "name").to_string())),
             ("currentValue", Some(value_or_zero(current, "value"))),
             ("selector", selector_text(at(id, "selector"))),
-            ("averageValue", some(at(current, "averageValue"))),
+            ("averageValue", json_if_set(at(current, "averageValue"))),
         ]),
-        "pods" => ordered(&[
+        "pods" => ordered_object(&[
             ("metricName", Some(at(id, "name").to_string())),
             ("currentAverageValue", Some(value_or_zero(current, "averageValue"))),
             ("selector", selector_text(at(id, "selector"))),
         ]),
-        "resource" | "containerResource" => ordered(&[
+        "resource" | "containerResource" => ordered_object(&[
             ("name", Some(at(source, "name").to_string())),
-            ("currentAverageUtilization", some(at(current, "averageUtilization"))),
+            ("currentAverageUtilization", json_if_set(at(current, "averageUtilization"))),
             ("currentAverageValue", Some(value_or_zero(current, "averageValue"))),
-            ("container", some(at(source, "container"))),
+            ("container", json_if_set(at(source, "container"))),
         ]),
-        "external" => ordered(&[
+        "external" => ordered_object(&[
             ("metricName", Some(at(id, "name").to_string())),
             ("metricSelector", selector_text(at(id, "selector"))),
             ("currentValue", Some(value_or_zero(current, "value"))),
-            ("currentAverageValue", some(at(current, "averageValue"))),
+            ("currentAverageValue", json_if_set(at(current, "averageValue"))),
         ]),
-        _ => return ordered(&[("type", some(at(metric, "type")))]),
+        _ => return ordered_object(&[("type", json_if_set(at(metric, "type")))]),
     };
-    ordered(&[("type", some(at(metric, "type"))), (field, Some(body))])
+    ordered_object(&[("type", json_if_set(at(metric, "type"))), (field, Some(body))])
 }
 
 /// The wanted metric that the old form writes so.
-pub(super) fn spec_of(old: &Value) -> Value {
+pub(super) fn spec_from_v1(old: &Value) -> Value {
     let field = field(old);
     let source = at(old, field);
     let (target, metric) = match field {
         "object" => {
-            let value = given(source, "targetValue", has(source, "averageValue"));
-            (target(value, given(source, "averageValue", false), None), identifier(source, "selector"))
+            let value = quantity_if_set(source, "targetValue", has(source, "averageValue"));
+            (
+                target(value, quantity_if_set(source, "averageValue", false), None),
+                identifier(source, "selector"),
+            )
         }
-        "pods" => {
-            (target(None, given(source, "targetAverageValue", false), None), identifier(source, "selector"))
-        }
+        "pods" => (
+            target(None, quantity_if_set(source, "targetAverageValue", false), None),
+            identifier(source, "selector"),
+        ),
         "resource" | "containerResource" => {
-            let share = source.get("targetAverageUtilization").filter(|share| !share.is_null());
-            (target(None, given(source, "targetAverageValue", false), share), None)
+            let utilization =
+                source.get("targetAverageUtilization").filter(|utilization| !utilization.is_null());
+            (target(None, quantity_if_set(source, "targetAverageValue", false), utilization), None)
         }
         "external" => {
-            let average = given(source, "targetAverageValue", false);
-            (target(given(source, "targetValue", false), average, None), identifier(source, "metricSelector"))
+            let average = quantity_if_set(source, "targetAverageValue", false);
+            (
+                target(quantity_if_set(source, "targetValue", false), average, None),
+                identifier(source, "metricSelector"),
+            )
         }
         _ => return json!({"type": at(old, "type")}),
     };
-    with(old, field, source, "target", target, metric)
+    v2_metric(old, field, source, "target", target, metric)
 }
 
 /// The present metric that the old form writes so.
-pub(super) fn status_of(old: &Value) -> Value {
+pub(super) fn status_from_v1(old: &Value) -> Value {
     let field = field(old);
     let source = at(old, field);
     let names: [&str; 3] = match field {
@@ -135,11 +143,11 @@ pub(super) fn status_of(old: &Value) -> Value {
         "external" => identifier(source, "metricSelector"),
         _ => None,
     };
-    with(old, field, source, "current", Value::Object(current), metric)
+    v2_metric(old, field, source, "current", Value::Object(current), metric)
 }
 
 /// A metric of the new form: what the old `source` says, with its numbers and its identifier.
-fn with(
+fn v2_metric(
     old: &Value,
     field: &str,
     source: &Value,
@@ -160,15 +168,15 @@ fn with(
 }
 
 /// A target: its type is that of the number which is there.
-fn target(value: Option<&Value>, average: Option<&Value>, share: Option<&Value>) -> Value {
-    let kind = match (value, average, share) {
+fn target(value: Option<&Value>, average: Option<&Value>, utilization: Option<&Value>) -> Value {
+    let kind = match (value, average, utilization) {
         (_, _, Some(_)) => "Utilization",
         (Some(_), None, None) => "Value",
         _ => "AverageValue",
     };
     let mut out = Map::new();
     out.insert("type".to_owned(), kind.into());
-    for (name, number) in [("value", value), ("averageValue", average), ("averageUtilization", share)] {
+    for (name, number) in [("value", value), ("averageValue", average), ("averageUtilization", utilization)] {
         out.extend(number.map(|number| (name.to_owned(), number.clone())));
     }
     Value::Object(out)
@@ -176,9 +184,9 @@ fn target(value: Option<&Value>, average: Option<&Value>, share: Option<&Value>)
 
 /// A number that is there. The old form writes a zero for one that is not; beside another number
 /// (`beside`) it is no number.
-fn given<'a>(source: &'a Value, name: &str, beside: bool) -> Option<&'a Value> {
+fn quantity_if_set<'a>(source: &'a Value, name: &str, zero_is_unset: bool) -> Option<&'a Value> {
     let is_zero = |value: &Value| Quantity::from_value(value).is_ok_and(|q| q.is_zero());
-    source.get(name).filter(|value| !(value.is_null() || beside && is_zero(value)))
+    source.get(name).filter(|value| !(value.is_null() || zero_is_unset && is_zero(value)))
 }
 
 fn identifier(source: &Value, selector: &str) -> Option<Value> {
@@ -190,14 +198,14 @@ fn identifier(source: &Value, selector: &str) -> Option<Value> {
 }
 
 fn value_or_zero(numbers: &Value, name: &str) -> String {
-    some(at(numbers, name)).unwrap_or_else(|| "\"0\"".to_owned())
+    json_if_set(at(numbers, name)).unwrap_or_else(|| "\"0\"".to_owned())
 }
 
 fn reference_text(reference: &Value) -> String {
-    ordered(&[
+    ordered_object(&[
         ("kind", Some(Value::from(text(reference, "kind")).to_string())),
         ("name", Some(Value::from(text(reference, "name")).to_string())),
-        ("apiVersion", some(at(reference, "apiVersion"))),
+        ("apiVersion", json_if_set(at(reference, "apiVersion"))),
     ])
 }
 
@@ -207,5 +215,8 @@ fn selector_text(selector: &Value) -> Option<String> {
     }
     let expressions = list(selector, "matchExpressions");
     let expressions = (!expressions.is_empty()).then(|| at(selector, "matchExpressions").to_string());
-    Some(ordered(&[("matchLabels", some(at(selector, "matchLabels"))), ("matchExpressions", expressions)]))
+    Some(ordered_object(&[
+        ("matchLabels", json_if_set(at(selector, "matchLabels"))),
+        ("matchExpressions", expressions),
+    ]))
 }

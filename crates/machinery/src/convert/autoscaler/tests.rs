@@ -65,9 +65,9 @@ fn annotations_read_as_from_kube_apiserver() {
 fn an_autoscaler_of_the_old_form_watches_the_processor() {
     let old = |spec: Value| json!({"metadata": {"name": "a"}, "spec": spec});
     let stored = Autoscaler.to_stored(old(json!({"maxReplicas": 4}))).unwrap();
-    assert_eq!(stored["spec"]["metrics"], json!([utilization(80)]));
+    assert_eq!(stored["spec"]["metrics"], json!([cpu_metric_spec(80)]));
     let stored = Autoscaler.to_stored(old(json!({"targetCPUUtilizationPercentage": 0}))).unwrap();
-    assert_eq!(stored["spec"]["metrics"], json!([utilization(0)]));
+    assert_eq!(stored["spec"]["metrics"], json!([cpu_metric_spec(0)]));
     assert_eq!(stored["metadata"], json!({"name": "a"}));
 }
 
@@ -76,7 +76,7 @@ fn annotations_that_say_nothing_are_dropped() {
     for text in ["no json", "{}", r#"[{"type": "Pods", "pods": {"targetAverageValue": "lots"}}]"#] {
         let old = json!({"metadata": {"annotations": {METRICS: text, BEHAVIOR: "[]"}}, "spec": {}});
         let stored = Autoscaler.to_stored(old).unwrap();
-        assert_eq!(stored["spec"], json!({"metrics": [utilization(80)]}), "{text}");
+        assert_eq!(stored["spec"], json!({"metrics": [cpu_metric_spec(80)]}), "{text}");
         assert!(stored["metadata"].get("annotations").is_none());
     }
 }

@@ -11,7 +11,7 @@ use coracle_api::schema::{Schema, Type};
 use serde::de::{Deserialize as _, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 /// Fields that are told; more are passed over.
-const TOLD_MAX: usize = 100;
+const REPORTED_MAX: usize = 100;
 
 /// What Kubernetes reads a value into, and so which members it can have.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ impl<'a> Shape<'a> {
         match self {
             Self::Typed(schema) => {
                 let is_opaque = schema.ty != Type::Object || schema.preserve_unknown;
-                schema.child(name).map(Self::of_type).or(is_opaque.then_some(Self::Opaque))
+                schema.child(name).map(Self::from_schema).or(is_opaque.then_some(Self::Opaque))
             }
             Self::Untyped => Some(Self::Untyped),
             Self::PatchOperation => match name {
@@ -49,38 +49,38 @@ impl<'a> Shape<'a> {
     /// The shape of the items of a list.
     fn item(self) -> Self {
         match self {
-            Self::Typed(schema) => schema.item().map_or(Self::Opaque, Self::of_type),
+            Self::Typed(schema) => schema.item().map_or(Self::Opaque, Self::from_schema),
             Self::PatchOperations => Self::PatchOperation,
             Self::Untyped => Self::Untyped,
             Self::PatchOperation | Self::Opaque => Self::Opaque,
         }
     }
 
-    fn of_type(schema: &'a Schema) -> Self {
+    fn from_schema(schema: &'a Schema) -> Self {
         if schema.ty == Type::Any { Self::Opaque } else { Self::Typed(schema) }
     }
 }
 
 /// The fields of a JSON document that strict decoding refuses, each told once.
 pub(crate) fn field_errors(json: &[u8], shape: Shape<'_>) -> Vec<String> {
-    let mut told = Vec::new();
-    let walk = Walk { shape, path: FieldPath::ROOT, told: &mut told };
+    let mut errors = Vec::new();
+    let walk = Walk { shape, path: FieldPath::ROOT, errors: &mut errors };
     // What does not parse was refused before.
     let _ = walk.deserialize(&mut serde_json::Deserializer::from_slice(json));
-    told
+    errors
 }
 
 struct Walk<'a> {
     shape: Shape<'a>,
     path: FieldPath<'a>,
-    told: &'a mut Vec<String>,
+    errors: &'a mut Vec<String>,
 }
 
 impl Walk<'_> {
-    fn tell(&mut self, what: &str, name: &str) {
+    fn report(&mut self, what: &str, name: &str) {
         let text = format!("{what} field {:?}", self.path.child(name).dotted());
-        if self.told.len() < TOLD_MAX && !self.told.contains(&text) {
-            self.told.push(text);
+        if self.errors.len() < REPORTED_MAX && !self.errors.contains(&text) {
+            self.errors.push(text);
         }
     }
 }
@@ -107,14 +107,14 @@ impl<'de> Visitor<'de> for Walk<'_> {
         let mut seen = HashSet::new();
         while let Some(name) = map.next_key::<String>()? {
             let Some(shape) = self.shape.member(&name) else {
-                self.tell("unknown", &name);
+                self.report("unknown", &name);
                 map.next_value::<IgnoredAny>()?;
                 continue;
             };
             if seen.contains(&name) {
-                self.tell("duplicate", &name);
+                self.report("duplicate", &name);
             }
-            map.next_value_seed(Walk { shape, path: self.path.child(&name), told: &mut *self.told })?;
+            map.next_value_seed(Walk { shape, path: self.path.child(&name), errors: &mut *self.errors })?;
             seen.insert(name);
         }
         Ok(())
@@ -123,7 +123,7 @@ impl<'de> Visitor<'de> for Walk<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         let (shape, mut at) = (self.shape.item(), 0);
         while list
-            .next_element_seed(Walk { shape, path: self.path.index(at), told: &mut *self.told })?
+            .next_element_seed(Walk { shape, path: self.path.index(at), errors: &mut *self.errors })?
             .is_some()
         {
             at += 1;

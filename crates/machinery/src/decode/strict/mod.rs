@@ -24,7 +24,7 @@ pub struct StrictErrors {
 impl StrictErrors {
     /// Those of a body that fits `schema` apart from the `unknown` fields. `has_duplicates` says that there are
     /// members which are there twice.
-    pub(super) fn of_object(
+    pub(super) fn for_object(
         bytes: &[u8],
         format: Format,
         schema: &Schema,
@@ -33,7 +33,7 @@ impl StrictErrors {
     ) -> Self {
         match format {
             Format::Protobuf => Self { keys: Vec::new(), fields: unknown },
-            Format::Yaml => Self { fields: unknown, ..Self::of_yaml(bytes, has_duplicates) },
+            Format::Yaml => Self { fields: unknown, ..Self::for_yaml(bytes, has_duplicates) },
             Format::Json if !has_duplicates && unknown.is_empty() => Self::default(),
             Format::Json if !schema.from_crd => {
                 Self { keys: Vec::new(), fields: field_errors(bytes, Shape::Typed(schema)) }
@@ -49,7 +49,7 @@ impl StrictErrors {
     }
 
     /// Those of a YAML document that has no schema.
-    pub(super) fn of_yaml(bytes: &[u8], has_duplicates: bool) -> Self {
+    pub(super) fn for_yaml(bytes: &[u8], has_duplicates: bool) -> Self {
         let keys = if has_duplicates { yaml::duplicate_keys(bytes) } else { Vec::new() };
         Self { keys, fields: Vec::new() }
     }

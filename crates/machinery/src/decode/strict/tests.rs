@@ -9,7 +9,7 @@ fn builtin(name: &str) -> &'static Schema {
 }
 
 /// The warnings about a body, and the errors in the refusal of it.
-fn told(body: &str, format: Format, schema: &Schema) -> (Vec<String>, String) {
+fn warnings_and_error(body: &str, format: Format, schema: &Schema) -> (Vec<String>, String) {
     let decode = |validation| object(body.as_bytes(), format, schema, validation);
     let refused = decode(FieldValidation::Strict).unwrap_err();
     assert_eq!(refused.code, 400);
@@ -48,7 +48,7 @@ fn fields_are_told_in_the_order_of_the_document() {
         ),
     ];
     for (body, want) in rows {
-        let (warnings, errors) = told(body, Format::Json, builtin("apps.v1.Deployment"));
+        let (warnings, errors) = warnings_and_error(body, Format::Json, builtin("apps.v1.Deployment"));
         assert_eq!(warnings, want, "{body}");
         assert_eq!(errors, want.join(", "), "{body}");
     }
@@ -68,7 +68,7 @@ fn a_custom_resource_is_read_before_it_is_pruned() {
         r#"unknown field "spec.list[2].b""#,
         r#"unknown field "spec.zz""#,
     ];
-    assert_eq!(told(body, Format::Json, &schema).0, want);
+    assert_eq!(warnings_and_error(body, Format::Json, &schema).0, want);
     let twice = br#"{"spec": {"foo": "1"}, "spec": {"list": []}}"#;
     let decoded = object(twice, Format::Json, &schema, FieldValidation::Warn).unwrap();
     assert_eq!(decoded.value["spec"], json!({"list": []}), "the later one counts");
@@ -78,7 +78,7 @@ fn a_custom_resource_is_read_before_it_is_pruned() {
 fn yaml_tells_keys_by_their_lines_before_unknown_fields() {
     let body = "apiVersion: apps/v1\nkind: Deployment\nspec:\n  unknown: 1\n  replicas: 2\n  replicas: 3\n\
                 metadata:\n  name: one\n  name: two\n";
-    let (warnings, errors) = told(body, Format::Yaml, builtin("apps.v1.Deployment"));
+    let (warnings, errors) = warnings_and_error(body, Format::Yaml, builtin("apps.v1.Deployment"));
     let keys = [r#"line 6: key "replicas" already set in map"#, r#"line 9: key "name" already set in map"#];
     let unknown = r#"unknown field "spec.unknown""#;
     assert_eq!(warnings, [keys[0], keys[1], unknown]);

@@ -11,15 +11,16 @@ use serde_saphyr::{Location, Spanned};
 use super::super::parse;
 
 /// Keys that are told; more are passed over.
-const TOLD_MAX: usize = 100;
+const REPORTED_MAX: usize = 100;
 
 /// The keys of the first document that are there more than once.
 pub(super) fn duplicate_keys(bytes: &[u8]) -> Vec<String> {
     let text = std::str::from_utf8(bytes).unwrap_or_default();
     // What does not parse was refused before.
-    let node = parse::first_document(bytes, |document| document.deserialize_any(Nodes)).unwrap_or_default();
-    let told = |key: &DuplicateKey| format!("line {}: key {} already set in map", key.line(text), key.name);
-    node.duplicates.iter().map(told).collect()
+    let node =
+        parse::first_document(bytes, |document| document.deserialize_any(NodeVisitor)).unwrap_or_default();
+    let report = |key: &DuplicateKey| format!("line {}: key {} already set in map", key.line(text), key.name);
+    node.duplicates.iter().map(report).collect()
 }
 
 /// A key that its mapping has already.
@@ -56,20 +57,20 @@ struct Node {
 
 impl Node {
     fn extend(&mut self, more: impl IntoIterator<Item = DuplicateKey>) {
-        let room = TOLD_MAX.saturating_sub(self.duplicates.len());
-        self.duplicates.extend(more.into_iter().take(room));
+        let remaining = REPORTED_MAX.saturating_sub(self.duplicates.len());
+        self.duplicates.extend(more.into_iter().take(remaining));
     }
 }
 
 impl<'de> Deserialize<'de> for Node {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        source.deserialize_any(Nodes)
+        source.deserialize_any(NodeVisitor)
     }
 }
 
-struct Nodes;
+struct NodeVisitor;
 
-impl<'de> Visitor<'de> for Nodes {
+impl<'de> Visitor<'de> for NodeVisitor {
     type Value = Node;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -77,28 +78,28 @@ impl<'de> Visitor<'de> for Nodes {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Node, A::Error> {
-        let (mut told, mut seen) = (Node::default(), HashSet::new());
+        let (mut report, mut seen) = (Node::default(), HashSet::new());
         while let Some(key) = map.next_key::<Spanned<Value>>()? {
             let node: Spanned<Node> = map.next_value()?;
-            told.extend(node.value.duplicates);
+            report.extend(node.value.duplicates);
             // Numbers and texts are different keys, and shown as such.
             let name = key.value.to_string();
             if seen.contains(&name) {
                 let text_key_at = node.value.is_text.then_some(key.referenced);
-                told.extend([DuplicateKey { name, value_at: node.referenced, text_key_at }]);
+                report.extend([DuplicateKey { name, value_at: node.referenced, text_key_at }]);
             } else {
                 seen.insert(name);
             }
         }
-        Ok(told)
+        Ok(report)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Node, A::Error> {
-        let mut told = Node::default();
+        let mut report = Node::default();
         while let Some(node) = list.next_element::<Node>()? {
-            told.extend(node.duplicates);
+            report.extend(node.duplicates);
         }
-        Ok(told)
+        Ok(report)
     }
 
     fn visit_bool<E>(self, _: bool) -> Result<Node, E> {

@@ -18,17 +18,17 @@ pub fn api_approval(definition: &Value) -> Option<(&'static str, &'static str, S
     if !is_in("k8s.io") && !is_in("kubernetes.io") {
         return None;
     }
-    let said = annotation(definition);
+    let value = annotation(definition);
     let must = format!("protected groups must have approval annotation {ANNOTATION:?}");
-    Some(if said.is_empty() {
+    Some(if value.is_empty() {
         ("False", "MissingAnnotation", format!("{must}, {MORE}"))
-    } else if said.starts_with("unapproved") {
-        ("False", "UnapprovedAnnotation", format!("not approved: {said:?}"))
-    } else if is_url(said) {
-        ("True", "ApprovedAnnotation", format!("approved in {said}"))
+    } else if value.starts_with("unapproved") {
+        ("False", "UnapprovedAnnotation", format!("not approved: {value:?}"))
+    } else if is_url(value) {
+        ("True", "ApprovedAnnotation", format!("approved in {value}"))
     } else {
-        let why = format!("{must} with either a URL or a reason starting with \"unapproved\", {MORE}");
-        ("False", "InvalidAnnotation", why)
+        let detail = format!("{must} with either a URL or a reason starting with \"unapproved\", {MORE}");
+        ("False", "InvalidAnnotation", detail)
     })
 }
 
@@ -36,8 +36,8 @@ fn annotation(definition: &Value) -> &str {
     at(definition, "metadata.annotations").get(ANNOTATION).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn is_url(said: &str) -> bool {
-    let Some((scheme, rest)) = said.split_once("://") else { return false };
+fn is_url(value: &str) -> bool {
+    let Some((scheme, rest)) = value.split_once("://") else { return false };
     scheme.starts_with(|first: char| first.is_ascii_alphabetic())
         && scheme.chars().all(|one| one.is_ascii_alphanumeric() || matches!(one, '+' | '-' | '.'))
         && !rest.is_empty()
@@ -47,14 +47,14 @@ fn is_url(said: &str) -> bool {
 
 /// Finds a missing or wrong approval, unless it was so before.
 pub(super) fn validate(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
-    let Some((_, reason, why)) = api_approval(definition) else { return };
+    let Some((_, reason, detail)) = api_approval(definition) else { return };
     if old.and_then(api_approval).is_some_and(|(_, before, _)| before == reason) {
         return;
     }
     let path = format!("metadata.annotations[{ANNOTATION}]");
     match reason {
-        "MissingAnnotation" => errors.push(FieldError::required(path, why)),
-        "InvalidAnnotation" => errors.push(FieldError::invalid(path, annotation(definition), why)),
+        "MissingAnnotation" => errors.push(FieldError::required(path, detail)),
+        "InvalidAnnotation" => errors.push(FieldError::invalid(path, annotation(definition), detail)),
         _ => {}
     }
 }

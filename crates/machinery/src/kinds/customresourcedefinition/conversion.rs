@@ -22,51 +22,51 @@ pub(super) fn validate(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let own = at(definition, "spec.conversion");
-    if own.is_null() {
+    let conversion = at(definition, "spec.conversion");
+    if conversion.is_null() {
         return;
     }
-    check::enumerated(own, "strategy", &STRATEGIES, path, errors);
-    let (client, at_client) = (at(own, "webhook.clientConfig"), path.child("webhookClientConfig"));
-    let (versions, at_versions) = (list(own, VERSIONS), path.child("conversionReviewVersions"));
-    if text(own, "strategy") != "Webhook" {
-        let why = "should not be set when strategy is not set to Webhook";
+    check::required_one_of(conversion, "strategy", &STRATEGIES, path, errors);
+    let (client, at_client) = (at(conversion, "webhook.clientConfig"), path.child("webhookClientConfig"));
+    let (versions, at_versions) = (list(conversion, VERSIONS), path.child("conversionReviewVersions"));
+    if text(conversion, "strategy") != "Webhook" {
+        let detail = "should not be set when strategy is not set to Webhook";
         if !client.is_null() {
-            errors.push(FieldError::forbidden(at_client, why));
+            errors.push(FieldError::forbidden(at_client, detail));
         }
         if !versions.is_empty() {
-            errors.push(FieldError::forbidden(at_versions, why));
+            errors.push(FieldError::forbidden(at_versions, detail));
         }
         return;
     }
     if client.is_null() {
         errors.push(FieldError::required(at_client, "required when strategy is set to Webhook"));
     } else {
-        webhooks::client(client, &at_client, errors);
+        webhooks::client_config(client, &at_client, errors);
     }
-    let bundle = text(own, BUNDLE);
-    if old.is_some_and(trusts_somebody)
-        && let Some(why) = distrusted(bundle)
+    let bundle = text(conversion, BUNDLE);
+    if old.is_some_and(requires_valid_ca_bundle)
+        && let Some(detail) = ca_bundle_error(bundle)
     {
-        errors.push(FieldError::invalid(at_client.child("caBundle"), bundle, why));
+        errors.push(FieldError::invalid(at_client.child("caBundle"), bundle, detail));
     }
     if versions.is_empty() {
         errors.push(FieldError::required(at_versions, ""));
         return;
     }
     let before = old.map(|old| list(at(old, "spec.conversion"), VERSIONS)).unwrap_or_default();
-    let knew_none = !before.is_empty() && !before.iter().any(webhooks::is_known);
-    webhooks::review_versions(versions, knew_none, &at_versions, errors);
+    let allow_unknown = !before.is_empty() && !before.iter().any(webhooks::is_supported_version);
+    webhooks::review_versions(versions, allow_unknown, &at_versions, errors);
 }
 
 /// Whether a stored definition is in effect with authorities that are some, or with none: then others must
 /// be some, too.
-fn trusts_somebody(old: &Value) -> bool {
-    is_established(old) && distrusted(text(at(old, "spec.conversion"), BUNDLE)).is_none()
+fn requires_valid_ca_bundle(old: &Value) -> bool {
+    is_established(old) && ca_bundle_error(text(at(old, "spec.conversion"), BUNDLE)).is_none()
 }
 
 /// Why a bundle of authorities is none; an empty one is fine.
-fn distrusted(bundle: &str) -> Option<&'static str> {
+fn ca_bundle_error(bundle: &str) -> Option<&'static str> {
     if bundle.is_empty() {
         return None;
     }

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
 use super::super::check;
-use super::schema::inner;
+use super::schema::subschema;
 use crate::view::{at, has, text};
 
 /// Fields by which objects may be selected.
@@ -23,18 +23,18 @@ const SCALE_PATHS: [(&str, &[&str], &str); 3] = [
 const SIMPLE: &str = "must be a simple json path starting with .";
 
 /// Finds what is wrong with the parts that a version serves besides whole objects.
-pub(super) fn subresources(parts: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (scale, at_scale) = (at(parts, "scale"), path.child("scale"));
-    for (name, above, why) in SCALE_PATHS.into_iter().filter(|_| !scale.is_null()) {
-        let (own, place) = (text(scale, name), at_scale.child(name));
-        if own.is_empty() {
+pub(super) fn subresources(subresources: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let (scale, at_scale) = (at(subresources, "scale"), path.child("scale"));
+    for (name, above, detail) in SCALE_PATHS.into_iter().filter(|_| !scale.is_null()) {
+        let (json_path, at_field) = (text(scale, name), at_scale.child(name));
+        if json_path.is_empty() {
             if name != "labelSelectorPath" {
-                errors.push(FieldError::required(place, ""));
+                errors.push(FieldError::required(at_field, ""));
             }
-        } else if !own.starts_with('.') {
-            errors.push(FieldError::invalid(place, own, SIMPLE));
-        } else if !above.iter().any(|above| own.starts_with(above)) {
-            errors.push(FieldError::invalid(place, own, why));
+        } else if !json_path.starts_with('.') {
+            errors.push(FieldError::invalid(at_field, json_path, SIMPLE));
+        } else if !above.iter().any(|above| json_path.starts_with(above)) {
+            errors.push(FieldError::invalid(at_field, json_path, detail));
         }
     }
 }
@@ -44,21 +44,22 @@ pub(super) fn columns(columns: &[Value], path: &FieldPath<'_>, errors: &mut Fiel
     for (i, column) in columns.iter().enumerate() {
         let item = path.index(i);
         check::required(column, "name", &item, errors);
-        let (ty, format, own) = (text(column, "type"), text(column, "format"), text(column, "jsonPath"));
-        let why = format!("must be one of {}", COLUMN_TYPES.join(","));
+        let (ty, format, json_path) =
+            (text(column, "type"), text(column, "format"), text(column, "jsonPath"));
+        let detail = format!("must be one of {}", COLUMN_TYPES.join(","));
         if ty.is_empty() {
-            errors.push(FieldError::required(item.child("type"), why));
+            errors.push(FieldError::required(item.child("type"), detail));
         } else if !COLUMN_TYPES.contains(&ty) {
-            errors.push(FieldError::invalid(item.child("type"), ty, why));
+            errors.push(FieldError::invalid(item.child("type"), ty, detail));
         }
         if !format.is_empty() && !COLUMN_FORMATS.contains(&format) {
-            let why = format!("must be one of {}", COLUMN_FORMATS.join(","));
-            errors.push(FieldError::invalid(item.child("format"), format, why));
+            let detail = format!("must be one of {}", COLUMN_FORMATS.join(","));
+            errors.push(FieldError::invalid(item.child("format"), format, detail));
         }
-        if own.is_empty() {
+        if json_path.is_empty() {
             errors.push(FieldError::required(item.child("JSONPath"), ""));
-        } else if !own.starts_with('.') {
-            errors.push(FieldError::invalid(item.child("JSONPath"), own, SIMPLE));
+        } else if !json_path.starts_with('.') {
+            errors.push(FieldError::invalid(item.child("JSONPath"), json_path, SIMPLE));
         }
     }
 }
@@ -74,29 +75,33 @@ pub(super) fn selectable(
 ) {
     let mut seen = HashSet::new();
     for (i, field) in fields.iter().enumerate() {
-        let (item, own) = (path.index(i), text(field, "jsonPath"));
-        let place = item.child("jsonPath");
-        if own.is_empty() {
-            errors.push(FieldError::required(place, ""));
+        let (item, json_path) = (path.index(i), text(field, "jsonPath"));
+        let at_field = item.child("jsonPath");
+        if json_path.is_empty() {
+            errors.push(FieldError::required(at_field, ""));
             continue;
         }
-        let (names, found) = match follow(own, schema, false) {
+        let (names, found) = match resolve_path(json_path, schema, false) {
             Ok(found) => found,
-            Err(why) => {
-                errors.push(FieldError::invalid(place, own, format!("is an invalid path: {why}")));
+            Err(detail) => {
+                errors.push(FieldError::invalid(
+                    at_field,
+                    json_path,
+                    format!("is an invalid path: {detail}"),
+                ));
                 continue;
             }
         };
         if names.first().is_some_and(|first| first == "metadata") {
-            errors.push(FieldError::invalid(place, own, "must not point to fields in metadata"));
+            errors.push(FieldError::invalid(at_field, json_path, "must not point to fields in metadata"));
         }
         if !matches!(text(found, "type"), "string" | "boolean" | "integer") {
-            let why = "must point to a field of type string, boolean or integer. Enum string fields and strings with \
+            let detail = "must point to a field of type string, boolean or integer. Enum string fields and strings with \
                        formats are allowed.";
-            errors.push(FieldError::invalid(place, own, why));
+            errors.push(FieldError::invalid(at_field, json_path, detail));
         }
         if !seen.insert(names) {
-            errors.push(FieldError::duplicate(place, own));
+            errors.push(FieldError::duplicate(at_field, json_path));
         }
     }
     if seen.len() > SELECTABLE_MAX && !is_stored {
@@ -109,24 +114,24 @@ pub(super) fn selectable(
 ///
 /// # Errors
 /// Why it leads nowhere.
-pub(super) fn follow<'s>(
+pub(super) fn resolve_path<'s>(
     path: &str,
     schema: &'s Value,
     may_have_brackets: bool,
 ) -> Result<(Vec<String>, &'s Value), String> {
-    const NOWHERE: &str = "does not refer to a valid field";
-    const CUT_OFF: &str = "unexpected end of JSON path";
+    const NO_SUCH_FIELD: &str = "does not refer to a valid field";
+    const TRUNCATED: &str = "unexpected end of JSON path";
     let (mut names, mut found) = (Vec::new(), schema);
     let mut tokens = tokens(path);
     while let Some(token) = tokens.next() {
         let name = match token {
-            "." => tokens.next().ok_or(CUT_OFF)?.to_owned(),
+            "." => tokens.next().ok_or(TRUNCATED)?.to_owned(),
             "[" if !may_have_brackets => return Err("array notation is not allowed".to_owned()),
             "[" => {
-                let quoted = tokens.next().ok_or(CUT_OFF)?;
+                let quoted = tokens.next().ok_or(TRUNCATED)?;
                 let name = quoted.strip_prefix('\'').and_then(|name| name.strip_suffix('\''));
                 let name = name.ok_or_else(|| format!("expected single quoted string but got {quoted}"))?;
-                match tokens.next().ok_or(CUT_OFF)? {
+                match tokens.next().ok_or(TRUNCATED)? {
                     "]" => name.replace("\\'", "'").replace("\\\\", "\\"),
                     other => return Err(format!("expected ] but got {other}")),
                 }
@@ -136,9 +141,9 @@ pub(super) fn follow<'s>(
         let next = if has(found, "properties") {
             at(found, "properties").get(&name)
         } else {
-            inner(found, "additionalProperties")
+            subschema(found, "additionalProperties")
         };
-        found = next.ok_or(NOWHERE)?;
+        found = next.ok_or(NO_SUCH_FIELD)?;
         names.push(name);
     }
     Ok((names, found))

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
 use super::super::check;
-use super::schema::inner;
+use super::schema::subschema;
 use crate::view::{at, flag, has, list, text};
 
 pub(super) const LIST_TYPE: &str = "x-kubernetes-list-type";
@@ -19,30 +19,31 @@ const MAP_TYPES: [&str; 2] = ["atomic", "granular"];
 #[derive(Clone, Copy, Default)]
 pub(super) struct ValidationOptions {
     /// Sets whose items are not replaced whole.
-    pub(super) sets: bool,
+    pub(super) allow_non_atomic_sets: bool,
     /// Sets and lists by keys whose items or keys may be missing.
-    pub(super) gaps: bool,
+    pub(super) allow_optional_keys: bool,
 }
 
 /// Finds what is wrong with how the values of a schema merge.
 pub(super) fn validate(
     schema: &Value,
-    tolerated: ValidationOptions,
+    options: ValidationOptions,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
     merge_type(schema, (MAP_TYPE, "object", &MAP_TYPES), path, errors);
-    let split = split_items(schema).filter(|_| !tolerated.sets && text(schema, "type") == "array");
-    if let Some(name) = split {
-        let (items, why) =
+    let non_atomic = non_atomic_extension(schema)
+        .filter(|_| !options.allow_non_atomic_sets && text(schema, "type") == "array");
+    if let Some(name) = non_atomic {
+        let (items, detail) =
             (path.child("items"), "must be atomic as item of a list with x-kubernetes-list-type=set");
         let shown = at(schema, "items").get(LIST_TYPE).and_then(Value::as_str).unwrap_or("null");
-        errors.push(FieldError::invalid(items.child(name), shown, why));
+        errors.push(FieldError::invalid(items.child(name), shown, detail));
     }
     merge_type(schema, (LIST_TYPE, "array", &LIST_TYPES), path, errors);
     keys(schema, path, errors);
-    if !tolerated.gaps {
-        gaps(schema, path, errors);
+    if !options.allow_optional_keys {
+        required_keys(schema, path, errors);
     }
 }
 
@@ -53,26 +54,26 @@ fn merge_type(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    let Some(own) = at(schema, name).as_str() else { return };
-    let (at_type, why) = (path.child("type"), format!("must be {ty} if {name} is specified"));
+    let Some(value) = at(schema, name).as_str() else { return };
+    let (at_type, detail) = (path.child("type"), format!("must be {ty} if {name} is specified"));
     match text(schema, "type") {
-        "" => errors.push(FieldError::required(at_type, why)),
-        other if other != ty => errors.push(FieldError::invalid(at_type, other, why)),
+        "" => errors.push(FieldError::required(at_type, detail)),
+        other if other != ty => errors.push(FieldError::invalid(at_type, other, detail)),
         _ => {}
     }
-    if !known.contains(&own) {
-        errors.push(FieldError::not_supported(path.child(name), own, known));
+    if !known.contains(&value) {
+        errors.push(FieldError::not_supported(path.child(name), value, known));
     }
 }
 
 /// Whether a set has items that are not replaced whole.
-pub(super) fn is_split_set(schema: &Value) -> bool {
-    split_items(schema).is_some()
+pub(super) fn is_non_atomic_set(schema: &Value) -> bool {
+    non_atomic_extension(schema).is_some()
 }
 
 /// Which member of the items of a set says that they are not replaced whole.
-fn split_items(schema: &Value) -> Option<&'static str> {
-    let items = inner(schema, "items").filter(|_| text(schema, LIST_TYPE) == "set")?;
+fn non_atomic_extension(schema: &Value) -> Option<&'static str> {
+    let items = subschema(schema, "items").filter(|_| text(schema, LIST_TYPE) == "set")?;
     match text(items, "type") {
         "array" if !matches!(text(items, LIST_TYPE), "" | "atomic") => Some(LIST_TYPE),
         "object" if text(items, MAP_TYPE) != "atomic" => Some(MAP_TYPE),
@@ -84,22 +85,22 @@ fn split_items(schema: &Value) -> Option<&'static str> {
 fn keys(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (keys, at_keys, at_items) = (list(schema, KEYS), path.child(KEYS), path.child("items"));
     if text(schema, LIST_TYPE) != "map" {
-        let why = "must be map if x-kubernetes-list-map-keys is non-empty";
+        let detail = "must be map if x-kubernetes-list-map-keys is non-empty";
         match at(schema, LIST_TYPE).as_str() {
             _ if keys.is_empty() => {}
-            None => errors.push(FieldError::required(path.child(LIST_TYPE), why)),
-            Some(other) => errors.push(FieldError::invalid(path.child(LIST_TYPE), other, why)),
+            None => errors.push(FieldError::required(path.child(LIST_TYPE), detail)),
+            Some(other) => errors.push(FieldError::invalid(path.child(LIST_TYPE), other, detail)),
         }
         return;
     }
     if keys.is_empty() {
-        let why = "must not be empty if x-kubernetes-list-type is map";
-        errors.push(FieldError::required(at_keys, why));
+        let detail = "must not be empty if x-kubernetes-list-type is map";
+        errors.push(FieldError::required(at_keys, detail));
     }
-    let Some(items) = inner(schema, "items") else {
+    let Some(items) = subschema(schema, "items") else {
         errors.push(if has(schema, "items") {
-            let why = "must only have a single schema if x-kubernetes-list-type is map";
-            FieldError::invalid(at_items, at(schema, "items").clone(), why)
+            let detail = "must only have a single schema if x-kubernetes-list-type is map";
+            FieldError::invalid(at_items, at(schema, "items").clone(), detail)
         } else {
             FieldError::required(at_items, "must have a schema if x-kubernetes-list-type is map")
         });
@@ -107,23 +108,23 @@ fn keys(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     };
     let ty = text(items, "type");
     if ty != "object" {
-        let why = "must be object if parent array's x-kubernetes-list-type is map";
-        errors.push(FieldError::invalid(at_items.child("type"), ty, why));
+        let detail = "must be object if parent array's x-kubernetes-list-type is map";
+        errors.push(FieldError::invalid(at_items.child("type"), ty, detail));
         return;
     }
     let at_properties = at_items.child("properties");
-    let wrong = |why: &str| FieldError::invalid(at_keys, keys.to_vec(), why);
-    let (mut seen, told) = (HashSet::new(), errors.len());
+    let wrong = |detail: &str| FieldError::invalid(at_keys, keys.to_vec(), detail);
+    let (mut seen, errors_before) = (HashSet::new(), errors.len());
     for key in keys.iter().filter_map(Value::as_str) {
-        if errors.len() - told > check::WHOLE_TOLD_MAX {
+        if errors.len() - errors_before > check::LARGE_ERRORS_MAX {
             return;
         }
         match at(items, "properties").get(key) {
             None => errors.push(wrong("entries must all be names of item properties")),
             Some(property) if matches!(text(property, "type"), "array" | "object") => {
                 let at_property = at_properties.key(key);
-                let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-                errors.push(FieldError::invalid(at_property.child("type"), ty, why));
+                let detail = "must be a scalar type if parent array's x-kubernetes-list-type is map";
+                errors.push(FieldError::invalid(at_property.child("type"), ty, detail));
             }
             Some(_) => {}
         }
@@ -134,19 +135,21 @@ fn keys(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// Whether items that must be told apart, or what tells them apart, may be missing.
-pub(super) fn has_gaps(schema: &Value) -> bool {
+pub(super) fn has_optional_keys(schema: &Value) -> bool {
     let mut found = FieldErrors::new();
-    gaps(schema, &FieldPath::ROOT, &mut found);
+    required_keys(schema, &FieldPath::ROOT, &mut found);
     !found.is_empty()
 }
 
-fn gaps(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn required_keys(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let list_type = text(schema, LIST_TYPE);
-    let Some(items) = inner(schema, "items").filter(|_| matches!(list_type, "set" | "map")) else { return };
+    let Some(items) = subschema(schema, "items").filter(|_| matches!(list_type, "set" | "map")) else {
+        return;
+    };
     let at_items = path.child("items");
     if flag(items, "nullable") {
-        let why = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
-        errors.push(FieldError::forbidden(at_items.child("nullable"), why));
+        let detail = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
+        errors.push(FieldError::forbidden(at_items.child("nullable"), detail));
     }
     let at_properties = at_items.child("properties");
     let required: HashSet<&str> = list(items, "required").iter().filter_map(Value::as_str).collect();
@@ -155,12 +158,12 @@ fn gaps(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let Some(property) = at(items, "properties").get(key) else { continue };
         let at_property = at_properties.key(key);
         if !has(property, "default") && !required.contains(key) {
-            let why = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
-            errors.push(FieldError::required(at_property.child("default"), why));
+            let detail = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
+            errors.push(FieldError::required(at_property.child("default"), detail));
         }
         if flag(property, "nullable") {
-            let why = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
-            errors.push(FieldError::forbidden(at_property.child("nullable"), why));
+            let detail = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
+            errors.push(FieldError::forbidden(at_property.child("nullable"), detail));
         }
     }
 }

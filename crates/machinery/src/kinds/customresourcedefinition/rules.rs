@@ -11,7 +11,7 @@ const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
 /// Finds what is wrong with the texts of a schema's rules.
-pub(super) fn texts(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_rules = path.child(NAME);
     for (i, rule) in list(schema, NAME).iter().enumerate() {
         let item = at_rules.index(i);
@@ -23,14 +23,15 @@ pub(super) fn texts(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErro
         if field.is_empty() {
             continue;
         }
-        let mut wrong = |why: &str| errors.push(FieldError::invalid(item.child("fieldPath"), field, why));
+        let mut wrong =
+            |detail: &str| errors.push(FieldError::invalid(item.child("fieldPath"), field, detail));
         if field.trim().is_empty() {
             wrong("must be non-empty if specified");
         }
         if has_line_breaks(field) {
             wrong("must not contain line breaks");
         }
-        if fields::follow(field, schema, true).is_err() {
+        if fields::resolve_path(field, schema, true).is_err() {
             wrong("must be a valid path");
         }
     }
@@ -46,13 +47,13 @@ fn expressions(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     } else if has_line_breaks(message.trim()) {
         errors.push(FieldError::invalid(at_message, message, "must not contain line breaks"));
     } else if has_line_breaks(source.trim()) && message.is_empty() {
-        let why = "message must be specified if rule contains line breaks";
-        errors.push(FieldError::required(at_message, why));
+        let detail = "message must be specified if rule contains line breaks";
+        errors.push(FieldError::required(at_message, detail));
     }
     let expression = text(rule, "messageExpression");
     if !expression.is_empty() && expression.trim().is_empty() {
-        let why = "messageExpression must be non-empty if specified";
-        errors.push(FieldError::required(path.child("messageExpression"), why));
+        let detail = "messageExpression must be non-empty if specified";
+        errors.push(FieldError::required(path.child("messageExpression"), detail));
     }
 }
 

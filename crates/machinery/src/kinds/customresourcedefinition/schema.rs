@@ -13,14 +13,14 @@ use crate::decode;
 use crate::view::{at, entries, flag, list, text};
 
 pub(super) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
-pub(super) const KEEPS_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
+pub(super) const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 /// The fields that every whole object has.
 pub(super) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 /// Keywords of JSON schemas that no schema here may have.
 pub(super) const UNSUPPORTED: [&str; 6] =
     ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 /// Where a schema has others inside: one or a list, or as here some under names.
-const INSIDE: [(&str, bool); 11] = [
+const SUBSCHEMA_KEYWORDS: [(&str, bool); 11] = [
     ("items", false),
     ("allOf", false),
     ("anyOf", false),
@@ -35,11 +35,11 @@ const INSIDE: [(&str, bool); 11] = [
 ];
 /// Those of them where something else than a schema may stand, so that bodies are read without a look
 /// inside.
-const APART: [&str; 4] = ["items", "additionalProperties", "additionalItems", "dependencies"];
+const UNION_KEYWORDS: [&str; 4] = ["items", "additionalProperties", "additionalItems", "dependencies"];
 /// What there is to say in a schema.
-const KEYWORDS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
+const SCHEMA_PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 /// What the root may say beside a status that is a part of its own, and how Go calls it.
-const ROOT_BESIDE_STATUS: [(&str, &str); 22] = [
+const ROOT_KEYWORDS_WITH_STATUS: [(&str, &str); 22] = [
     ("description", "Description"),
     ("type", "Type"),
     ("format", "Format"),
@@ -60,7 +60,7 @@ const ROOT_BESIDE_STATUS: [(&str, &str); 22] = [
     ("properties", "Properties"),
     ("externalDocs", "ExternalDocs"),
     ("example", "Example"),
-    (KEEPS_UNKNOWN, "XPreserveUnknownFields"),
+    (PRESERVE_UNKNOWN, "XPreserveUnknownFields"),
     (rules::NAME, "XValidations"),
 ];
 
@@ -76,14 +76,14 @@ pub(super) struct SchemaOptions {
 }
 
 /// The schema that stands under a name; `None` for what else may stand there.
-pub(super) fn inner<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
+pub(super) fn subschema<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
     schema.get(name).filter(|inner| inner.is_object())
 }
 
 /// The schemas that a schema has inside, wherever it may have some.
 pub(super) fn subschemas(schema: &Value) -> Vec<&Value> {
     let mut found: Vec<&Value> = Vec::new();
-    for (name, is_map) in INSIDE {
+    for (name, is_map) in SUBSCHEMA_KEYWORDS {
         match schema.get(name) {
             Some(Value::Array(schemas)) => found.extend(schemas),
             Some(Value::Object(schemas)) if is_map => found.extend(schemas.values()),
@@ -95,8 +95,8 @@ pub(super) fn subschemas(schema: &Value) -> Vec<&Value> {
 }
 
 /// Whether a schema is so, or one inside it.
-pub(super) fn any(schema: &Value, is_so: fn(&Value) -> bool) -> bool {
-    is_so(schema) || subschemas(schema).into_iter().any(|one| any(one, is_so))
+pub(super) fn any(schema: &Value, predicate: fn(&Value) -> bool) -> bool {
+    predicate(schema) || subschemas(schema).into_iter().any(|one| any(one, predicate))
 }
 
 /// Brings a schema into the form in which it is kept. A default of `null` is none.
@@ -105,8 +105,8 @@ pub(super) fn normalize(schema: &mut Value) {
     if schema.get("default") == Some(&Value::Null) {
         schema.remove("default");
     }
-    for (name, is_map) in INSIDE {
-        let each: fn(&mut Value) = if APART.contains(&name) { normalize_apart } else { normalize };
+    for (name, is_map) in SUBSCHEMA_KEYWORDS {
+        let each: fn(&mut Value) = if UNION_KEYWORDS.contains(&name) { normalize_untyped } else { normalize };
         match schema.get_mut(name) {
             Some(Value::Array(schemas)) => schemas.iter_mut().for_each(each),
             Some(Value::Object(schemas)) if is_map => schemas.values_mut().for_each(each),
@@ -117,8 +117,8 @@ pub(super) fn normalize(schema: &mut Value) {
 }
 
 /// Settles a schema that was taken as it came: what nobody knows in it goes without a word.
-fn normalize_apart(schema: &mut Value) {
-    if let Some(keywords) = builtin(KEYWORDS).filter(|_| schema.is_object()) {
+fn normalize_untyped(schema: &mut Value) {
+    if let Some(keywords) = builtin(SCHEMA_PROPS).filter(|_| schema.is_object()) {
         decode::prune(schema, keywords);
     }
     normalize(schema);
@@ -126,69 +126,78 @@ fn normalize_apart(schema: &mut Value) {
 
 /// Whether a schema says something under a name; an empty text is nothing.
 pub(super) fn has_keyword(schema: &Value, name: &str) -> bool {
-    let said = at(schema, name);
-    !said.is_null() && said.as_str() != Some("")
+    let value = at(schema, name);
+    !value.is_null() && value.as_str() != Some("")
 }
 
 /// Finds what is wrong with a schema; `path` is what it lies in.
-pub(super) fn validate(schema: &Value, about: SchemaOptions, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (path, told) = (path.child("openAPIV3Schema"), errors.len());
-    if about.has_status {
-        root_beside_status(schema, &path, errors);
+pub(super) fn validate(
+    schema: &Value,
+    options: SchemaOptions,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
+    let (path, errors_before) = (path.child("openAPIV3Schema"), errors.len());
+    if options.has_status {
+        root_with_status(schema, &path, errors);
     }
     if flag(schema, "nullable") {
         errors.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
     }
     // What has such keywords can be no structural schema, and is not looked at as one.
-    let is_foreign = any(schema, has_foreign_keywords);
-    let values = if is_foreign { None } else { values_of(schema, &path, errors) };
-    let mut costs = Costs::new(about.is_stored);
-    keywords::validate(schema, values.as_ref(), about.tolerated, &path, &mut costs, errors);
-    if is_foreign && errors.len() == told {
+    let is_unsupported = any(schema, has_unsupported_keywords);
+    let structural = if is_unsupported { None } else { to_structural(schema, &path, errors) };
+    let mut costs = Costs::new(options.is_stored);
+    keywords::validate(schema, structural.as_ref(), options.tolerated, &path, &mut costs, errors);
+    if is_unsupported && errors.len() == errors_before {
         errors.push(FieldError::invalid(path, "", "OpenAPIV3Schema 'schema' is not supported"));
     }
     costs.validate_total(&path, errors);
 }
 
 /// Beside a status of its own a root may say only what holds without it.
-fn root_beside_status(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn root_with_status(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let names = schema.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
-    let odd: Vec<&str> = names
+    let forbidden: Vec<&str> = names
         .filter(|name| has_keyword(schema, name))
-        .filter(|name| !ROOT_BESIDE_STATUS.iter().any(|(known, _)| known == name))
+        .filter(|name| !ROOT_KEYWORDS_WITH_STATUS.iter().any(|(known, _)| known == name))
         .collect();
     let ty = text(schema, "type");
     // Only the first is told, and these come before the type.
-    let is_first = odd.iter().any(|name| matches!(*name, "id" | "$schema" | "$ref"));
+    let is_first = forbidden.iter().any(|name| matches!(*name, "id" | "$schema" | "$ref"));
     if !is_first && !matches!(ty, "" | "object") {
-        let why = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
-        errors.push(FieldError::invalid(path.child("type"), ty, why));
-    } else if !odd.is_empty() {
-        let known: Vec<&str> = ROOT_BESIDE_STATUS.iter().map(|(_, name)| *name).collect();
-        let why = format!(
+        let detail = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
+        errors.push(FieldError::invalid(path.child("type"), ty, detail));
+    } else if !forbidden.is_empty() {
+        let known: Vec<&str> = ROOT_KEYWORDS_WITH_STATUS.iter().map(|(_, name)| *name).collect();
+        let detail = format!(
             "only [{}] fields are allowed at the root of the schema if the status subresource is enabled",
             known.join(" ")
         );
-        errors.push(FieldError::invalid(path, schema.clone(), why));
+        errors.push(FieldError::invalid(path, schema.clone(), detail));
     }
 }
 
-fn has_foreign_keywords(schema: &Value) -> bool {
+fn has_unsupported_keywords(schema: &Value) -> bool {
     UNSUPPORTED.into_iter().chain(["$schema"]).any(|name| has_keyword(schema, name))
         || !list(schema, "items").is_empty()
-        || schema.get(KEEPS_UNKNOWN) == Some(&Value::Bool(false))
+        || schema.get(PRESERVE_UNKNOWN) == Some(&Value::Bool(false))
 }
 
 /// What a schema says of values, where it is structural and its defaults fit; else that is told.
-fn values_of(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> Option<Schema> {
+fn to_structural(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> Option<Schema> {
     let mut found = structural::validate(schema, path);
     if found.is_empty() {
         match from_crd(schema) {
-            Ok(values) => {
-                Defaults { budget: Budget::default(), errors: &mut found }
-                    .validate_subschemas(schema, &values, None, path);
+            Ok(structural) => {
+                DefaultsValidator { budget: Budget::default(), errors: &mut found }.validate_subschemas(
+                    schema,
+                    &structural,
+                    None,
+                    path,
+                );
                 if found.is_empty() {
-                    return Some(values);
+                    return Some(structural);
                 }
             }
             Err(refused) => found.extend(refused.into_iter().map(|mut error| {
@@ -202,47 +211,49 @@ fn values_of(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> 
 }
 
 /// Finds defaults that are no values of their own schemas.
-struct Defaults<'e> {
+struct DefaultsValidator<'e> {
     /// What the rules for all of them may still cost.
     budget: Budget,
     errors: &'e mut FieldErrors,
 }
 
-impl Defaults<'_> {
+impl DefaultsValidator<'_> {
     /// Looks inside a schema, of which `rules` are compiled if it lies in one that has a default.
     fn validate_subschemas(
         &mut self,
         schema: &Value,
-        values: &Schema,
+        structural: &Schema,
         rules: Option<&Rules>,
         path: &FieldPath<'_>,
     ) {
-        if let (Some(items), Some(item)) = (inner(schema, "items"), values.item()) {
+        if let (Some(items), Some(item)) = (subschema(schema, "items"), structural.item()) {
             self.validate(items, item, rules.map(Rules::items), &path.child("items"));
         }
         let at_properties = path.child("properties");
         for (name, property) in entries(schema, "properties") {
             // Those of whole objects may have none, or are judged with the rest of the metadata.
-            if values.embedded && META_FIELDS.contains(&name.as_str()) {
+            if structural.embedded && META_FIELDS.contains(&name.as_str()) {
                 continue;
             }
-            if let Some(field) = values.field(name) {
+            if let Some(field) = structural.field(name) {
                 let rules = rules.map(|rules| rules.field(name));
                 self.validate(property, field.schema(), rules, &at_properties.key(name));
             }
         }
-        if let (Some(additional), Some(node)) = (inner(schema, "additionalProperties"), &values.additional) {
+        if let (Some(additional), Some(node)) =
+            (subschema(schema, "additionalProperties"), &structural.additional)
+        {
             let rules = rules.map(Rules::additional);
             self.validate(additional, node.schema(), rules, &path.child("additionalProperties"));
         }
     }
 
-    fn validate(&mut self, schema: &Value, values: &Schema, rules: Option<&Rules>, path: &FieldPath<'_>) {
+    fn validate(&mut self, schema: &Value, structural: &Schema, rules: Option<&Rules>, path: &FieldPath<'_>) {
         if self.errors.len() >= custom::ERRORS_MAX {
             return;
         }
         let Some(default) = schema.get("default") else {
-            self.validate_subschemas(schema, values, rules, path);
+            self.validate_subschemas(schema, structural, rules, path);
             return;
         };
         // Once for all defaults below: to compile is expensive.
@@ -250,12 +261,12 @@ impl Defaults<'_> {
         let rules = match rules {
             Some(rules) => rules,
             None => {
-                compiled = Rules::of(values);
+                compiled = Rules::compile(structural);
                 &compiled
             }
         };
         let at_default = path.child("default");
-        let found = custom::validate_default(default, values, rules, &mut self.budget);
+        let found = custom::validate_default(default, structural, rules, &mut self.budget);
         self.errors.extend(found.into_iter().map(|mut error| {
             error.path = match error.path.as_str() {
                 "" => at_default.to_string(),
@@ -263,6 +274,6 @@ impl Defaults<'_> {
             };
             error
         }));
-        self.validate_subschemas(schema, values, Some(rules), path);
+        self.validate_subschemas(schema, structural, Some(rules), path);
     }
 }

@@ -4,7 +4,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::{Value, json};
 
-use super::schema::{EMBEDDED, KEEPS_UNKNOWN, META_FIELDS, inner};
+use super::schema::{EMBEDDED, META_FIELDS, PRESERVE_UNKNOWN, subschema};
 use crate::pattern;
 use crate::view::{at, entries, flag, has, list, text};
 
@@ -13,14 +13,14 @@ const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 const PATTERN_BYTES_MAX: usize = 1 << 16;
 
 /// What rules that combine others may not say, and what it must be instead.
-const ONLY_OUTSIDE: [(&str, &str); 13] = [
+const FORBIDDEN_IN_JUNCTORS: [(&str, &str); 13] = [
     ("type", "empty"),
     ("title", "empty"),
     ("description", "empty"),
     ("default", "undefined"),
     ("additionalProperties", "undefined"),
     ("nullable", "false"),
-    (KEEPS_UNKNOWN, "false"),
+    (PRESERVE_UNKNOWN, "false"),
     (EMBEDDED, "false"),
     (INT_OR_STRING, "false"),
     ("x-kubernetes-list-map-keys", "empty"),
@@ -40,16 +40,16 @@ enum Level {
 /// Everything that keeps a schema from being structural, in the order of the messages.
 pub(super) fn validate(schema: &Value, path: &FieldPath<'_>) -> FieldErrors {
     let mut errors = FieldErrors::new();
-    spine(schema, Level::Root, path, &mut errors);
-    combined(schema, schema, path, path, &mut errors);
+    invariants(schema, Level::Root, path, &mut errors);
+    completeness(schema, schema, path, path, &mut errors);
     errors.sort_by_cached_key(ToString::to_string);
     errors
 }
 
 /// Validates what says what values are: a schema, and those of its items, fields and members.
-fn spine(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    match inner(schema, "items") {
-        Some(items) => spine(items, Level::Item, &path.child("items"), errors),
+fn invariants(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    match subschema(schema, "items") {
+        Some(items) => invariants(items, Level::Item, &path.child("items"), errors),
         None if text(schema, "type") == "array" => {
             errors.push(FieldError::required(path.child("items"), "must be specified"));
         }
@@ -57,194 +57,207 @@ fn spine(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldE
     }
     let at_properties = path.child("properties");
     for (name, property) in entries(schema, "properties") {
-        spine(property, Level::Field, &at_properties.key(name), errors);
+        invariants(property, Level::Field, &at_properties.key(name), errors);
     }
     let at_additional = path.child("additionalProperties");
     if level == Level::Root && has(schema, "additionalProperties") {
         errors.push(FieldError::forbidden(at_additional, "must not be used at the root"));
     }
-    if let Some(additional) = inner(schema, "additionalProperties") {
-        spine(additional, Level::Field, &at_additional, errors);
+    if let Some(additional) = subschema(schema, "additionalProperties") {
+        invariants(additional, Level::Field, &at_additional, errors);
     }
-    let in_all = list(schema, "allOf").first().is_some_and(writes_out_int_or_string);
-    rules(schema, (writes_out_int_or_string(schema), in_all), path, errors);
-    kind_of_value(schema, level, path, errors);
-    object_fields(schema, level, path, errors);
+    let in_all = list(schema, "allOf").first().is_some_and(is_int_or_string_any_of);
+    value_validation(schema, (is_int_or_string_any_of(schema), in_all), path, errors);
+    value_type(schema, level, path, errors);
+    meta_fields(schema, level, path, errors);
 }
 
 /// Whether a schema says in the usual way that a value is an integer or text. There alone rules may name
 /// types.
-fn writes_out_int_or_string(schema: &Value) -> bool {
+fn is_int_or_string_any_of(schema: &Value) -> bool {
     let any_of = list(schema, "anyOf");
     any_of.len() == 2 && any_of[0] == json!({"type": "integer"}) && any_of[1] == json!({"type": "string"})
 }
 
-fn kind_of_value(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn value_type(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (ty, at_type) = (text(schema, "type"), path.child("type"));
-    let (is_whole, is_union) = (flag(schema, EMBEDDED), flag(schema, INT_OR_STRING));
-    for name in [KEEPS_UNKNOWN, EMBEDDED].into_iter().filter(|name| is_union && flag(schema, name)) {
-        let why = "must be false if x-kubernetes-int-or-string is true";
-        errors.push(FieldError::invalid(path.child(name), true, why));
+    let (is_embedded, is_union) = (flag(schema, EMBEDDED), flag(schema, INT_OR_STRING));
+    for name in [PRESERVE_UNKNOWN, EMBEDDED].into_iter().filter(|name| is_union && flag(schema, name)) {
+        let detail = "must be false if x-kubernetes-int-or-string is true";
+        errors.push(FieldError::invalid(path.child(name), true, detail));
     }
     let must_be_object = "must be object if x-kubernetes-embedded-resource is true";
     match ty {
         "object" => {}
-        "" if is_whole => errors.push(FieldError::required(at_type, must_be_object)),
-        _ if is_whole => errors.push(FieldError::invalid(at_type, ty, must_be_object)),
-        "" if !is_union && !flag(schema, KEEPS_UNKNOWN) => {
-            let why = match level {
+        "" if is_embedded => errors.push(FieldError::required(at_type, must_be_object)),
+        _ if is_embedded => errors.push(FieldError::invalid(at_type, ty, must_be_object)),
+        "" if !is_union && !flag(schema, PRESERVE_UNKNOWN) => {
+            let detail = match level {
                 Level::Root => "must not be empty at the root",
                 Level::Item => "must not be empty for specified array items",
                 Level::Field => "must not be empty for specified object fields",
             };
-            errors.push(FieldError::required(at_type, why));
+            errors.push(FieldError::required(at_type, detail));
         }
         _ => {}
     }
     if level == Level::Root && !matches!(ty, "" | "object") {
         errors.push(FieldError::invalid(at_type, ty, "must be object at the root"));
     }
-    if is_whole && has(schema, "additionalProperties") {
-        let why = "must not be used if x-kubernetes-embedded-resource is set";
-        errors.push(FieldError::forbidden(path.child("additionalProperties"), why));
+    if is_embedded && has(schema, "additionalProperties") {
+        let detail = "must not be used if x-kubernetes-embedded-resource is set";
+        errors.push(FieldError::forbidden(path.child("additionalProperties"), detail));
     }
 }
 
 /// Validates the fields that every whole object has.
-fn object_fields(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn meta_fields(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (properties, at_properties) = (at(schema, "properties"), path.child("properties"));
-    let is_whole = flag(schema, EMBEDDED);
-    for name in META_FIELDS.into_iter().filter(|_| is_whole || level == Level::Root) {
+    let is_embedded = flag(schema, EMBEDDED);
+    for name in META_FIELDS.into_iter().filter(|_| is_embedded || level == Level::Root) {
         let Some(property) = properties.get(name) else { continue };
-        let (ty, wanted) = (text(property, "type"), if name == "metadata" { "object" } else { "string" });
-        if ty != wanted {
+        let (ty, expected) = (text(property, "type"), if name == "metadata" { "object" } else { "string" });
+        if ty != expected {
             let at_property = at_properties.key(name);
-            errors.push(FieldError::invalid(at_property.child("type"), ty, format!("must be {wanted}")));
+            errors.push(FieldError::invalid(at_property.child("type"), ty, format!("must be {expected}")));
         }
     }
-    if level == Level::Root && properties.get("metadata").is_some_and(|metadata| !narrows_names(metadata)) {
-        let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
-        errors.push(FieldError::forbidden(at_properties.key("metadata"), why));
+    if level == Level::Root
+        && properties.get("metadata").is_some_and(|metadata| !constrains_only_names(metadata))
+    {
+        let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
+        errors.push(FieldError::forbidden(at_properties.key("metadata"), detail));
     }
-    if is_whole && !flag(schema, KEEPS_UNKNOWN) && entries(schema, "properties").next().is_none() {
-        let why = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
-        errors.push(FieldError::required(at_properties, why));
+    if is_embedded && !flag(schema, PRESERVE_UNKNOWN) && entries(schema, "properties").next().is_none() {
+        let detail = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
+        errors.push(FieldError::required(at_properties, detail));
     }
 }
 
 /// Whether a schema of metadata speaks of names at most.
-fn narrows_names(metadata: &Value) -> bool {
-    metadata.as_object().into_iter().flatten().all(|(name, said)| match name.as_str() {
+fn constrains_only_names(metadata: &Value) -> bool {
+    metadata.as_object().into_iter().flatten().all(|(name, value)| match name.as_str() {
         "type" | "default" | "example" | "externalDocs" => true,
         "properties" => {
-            let mut names = said.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
+            let mut names = value.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
             names.all(|name| matches!(name, "name" | "generateName"))
         }
-        _ => !says_something(said),
+        _ => !is_non_zero(value),
     })
 }
 
-fn says_something(said: &Value) -> bool {
-    match said {
+fn is_non_zero(value: &Value) -> bool {
+    match value {
         Value::Null => false,
-        Value::Bool(said) => *said,
-        Value::String(said) => !said.is_empty(),
-        Value::Array(said) => !said.is_empty(),
+        Value::Bool(value) => *value,
+        Value::String(value) => !value.is_empty(),
+        Value::Array(value) => !value.is_empty(),
         Value::Number(_) | Value::Object(_) => true,
     }
 }
 
 /// Validates the rules of a schema. `passed_over` says whether its `anyOf`, and that of the first in its
 /// `allOf`, may name types.
-fn rules(schema: &Value, passed_over: (bool, bool), path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn value_validation(schema: &Value, exempt: (bool, bool), path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["anyOf", "allOf", "oneOf"] {
         let at_list = path.child(name);
         for (i, one) in list(schema, name).iter().enumerate() {
-            match (name, passed_over) {
+            match (name, exempt) {
                 ("anyOf", (true, _)) => {}
-                ("allOf", (_, first)) => rule(one, first && i == 0, &at_list.index(i), errors),
-                _ => rule(one, false, &at_list.index(i), errors),
+                ("allOf", (_, first)) => {
+                    nested_value_validation(one, first && i == 0, &at_list.index(i), errors)
+                }
+                _ => nested_value_validation(one, false, &at_list.index(i), errors),
             }
         }
     }
-    if let Some(not) = inner(schema, "not") {
-        rule(not, false, &path.child("not"), errors);
+    if let Some(not) = subschema(schema, "not") {
+        nested_value_validation(not, false, &path.child("not"), errors);
     }
-    let written = text(schema, "pattern");
-    if !written.is_empty()
-        && let Err(regex::Error::Syntax(why)) = pattern::compile(written, PATTERN_BYTES_MAX)
+    let source = text(schema, "pattern");
+    if !source.is_empty()
+        && let Err(regex::Error::Syntax(detail)) = pattern::compile(source, PATTERN_BYTES_MAX)
     {
-        let why = why.lines().next_back().unwrap_or_default().trim_start_matches("error: ").to_owned();
-        let why = format!("must be a valid regular expression, but isn't: error parsing regexp: {why}");
-        errors.push(FieldError::invalid(path.child("pattern"), written, why));
+        let detail = detail.lines().next_back().unwrap_or_default().trim_start_matches("error: ").to_owned();
+        let detail = format!("must be a valid regular expression, but isn't: error parsing regexp: {detail}");
+        errors.push(FieldError::invalid(path.child("pattern"), source, detail));
     }
 }
 
 /// Validates one of the schemas that a rule combines: it may not say what only the schema outside may.
-fn rule(schema: &Value, may_name_types: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    rules(schema, (may_name_types, false), path, errors);
-    if let Some(items) = inner(schema, "items") {
-        rule(items, false, &path.child("items"), errors);
+fn nested_value_validation(
+    schema: &Value,
+    may_name_types: bool,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
+    value_validation(schema, (may_name_types, false), path, errors);
+    if let Some(items) = subschema(schema, "items") {
+        nested_value_validation(items, false, &path.child("items"), errors);
     }
     let at_properties = path.child("properties");
     for (name, property) in entries(schema, "properties") {
-        rule(property, false, &at_properties.key(name), errors);
+        nested_value_validation(property, false, &at_properties.key(name), errors);
     }
-    for (name, wanted) in ONLY_OUTSIDE {
-        let said = at(schema, name);
-        let is_said = match name {
-            "default" => !said.is_null(),
-            "additionalProperties" => said.is_object(),
-            _ => says_something(said),
+    for (name, expected) in FORBIDDEN_IN_JUNCTORS {
+        let value = at(schema, name);
+        let is_set = match name {
+            "default" => !value.is_null(),
+            "additionalProperties" => value.is_object(),
+            _ => is_non_zero(value),
         };
-        if is_said {
-            errors
-                .push(FieldError::forbidden(path.child(name), format!("must be {wanted} to be structural")));
+        if is_set {
+            errors.push(FieldError::forbidden(
+                path.child(name),
+                format!("must be {expected} to be structural"),
+            ));
         }
     }
     if has(schema, "properties.metadata") {
-        let why = "must not be specified in a nested context";
-        errors.push(FieldError::forbidden(at_properties.key("metadata"), why));
+        let detail = "must not be specified in a nested context";
+        errors.push(FieldError::forbidden(at_properties.key("metadata"), detail));
     }
 }
 
 /// Finds what the rules of `schema` speak of and `described`, which is at `place`, does not know.
-fn combined(
+fn completeness(
     schema: &Value,
-    described: &Value,
-    place: &FieldPath<'_>,
+    structure: &Value,
+    at_structure: &FieldPath<'_>,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    if let Some(not) = inner(schema, "not") {
-        spoken_of(not, described, place, &path.child("not"), errors);
+    if let Some(not) = subschema(schema, "not") {
+        nested_completeness(not, structure, at_structure, &path.child("not"), errors);
     }
     for name in ["allOf", "anyOf", "oneOf"] {
         let at_list = path.child(name);
         for (i, one) in list(schema, name).iter().enumerate() {
-            spoken_of(one, described, place, &at_list.index(i), errors);
+            nested_completeness(one, structure, at_structure, &at_list.index(i), errors);
         }
     }
 }
 
-fn spoken_of(
+fn nested_completeness(
     rule: &Value,
-    described: &Value,
-    place: &FieldPath<'_>,
+    structure: &Value,
+    at_structure: &FieldPath<'_>,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    combined(rule, described, place, path, errors);
-    let mut below =
-        |rule: &Value, known: Option<&Value>, place: FieldPath<'_>, path: FieldPath<'_>| match known {
-            Some(known) => spoken_of(rule, known, &place, &path, errors),
-            None => errors.push(FieldError::required(place, format!("because it is defined in {path}"))),
-        };
-    if let Some(items) = inner(rule, "items") {
-        below(items, inner(described, "items"), place.child("items"), path.child("items"));
+    completeness(rule, structure, at_structure, path, errors);
+    let mut below = |rule: &Value,
+                     known: Option<&Value>,
+                     at_structure: FieldPath<'_>,
+                     path: FieldPath<'_>| match known {
+        Some(known) => nested_completeness(rule, known, &at_structure, &path, errors),
+        None => errors.push(FieldError::required(at_structure, format!("because it is defined in {path}"))),
+    };
+    if let Some(items) = subschema(rule, "items") {
+        below(items, subschema(structure, "items"), at_structure.child("items"), path.child("items"));
     }
     let (known, at_known, at_rule) =
-        (at(described, "properties"), place.child("properties"), path.child("properties"));
+        (at(structure, "properties"), at_structure.child("properties"), path.child("properties"));
     for (name, property) in entries(rule, "properties") {
         below(property, known.get(name), at_known.key(name), at_rule.key(name));
     }

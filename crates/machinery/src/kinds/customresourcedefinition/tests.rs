@@ -3,7 +3,7 @@
 use super::*;
 
 /// A definition of lamps with these versions, as it is before it is stored.
-fn made(versions: Value) -> Value {
+fn lamp_crd(versions: Value) -> Value {
     let mut object = json!({"metadata": {"name": "lamps.gold.test"}, "spec": {"group": "gold.test",
         "scope": "Namespaced", "names": {"plural": "lamps", "kind": "Lamp"}, "versions": versions}});
     CustomResourceDefinition.default(&mut object);
@@ -15,8 +15,8 @@ fn made(versions: Value) -> Value {
 fn version(schema: Value, more: Value) -> Value {
     let mut version =
         json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
-    for (name, said) in more.as_object().unwrap() {
-        version[name] = said.clone();
+    for (name, value) in more.as_object().unwrap() {
+        version[name] = value.clone();
     }
     version
 }
@@ -29,7 +29,7 @@ fn causes(errors: &FieldErrors) -> Vec<String> {
     errors.iter().map(cause).collect()
 }
 
-fn told(object: &Value) -> Vec<String> {
+fn errors_of(object: &Value) -> Vec<String> {
     let mut errors = FieldErrors::new();
     CustomResourceDefinition.validate(object, &mut errors);
     causes(&errors)
@@ -137,7 +137,7 @@ fn every_keyword_of_a_schema_is_looked_at() {
         ),
     ];
     for (schema, expected) in rows {
-        let found = told(&made(json!([version(with_field(schema.clone()), json!({}))])));
+        let found = errors_of(&lamp_crd(json!([version(with_field(schema.clone()), json!({}))])));
         let place = format!("{ROOT}.properties[spec].properties[a]");
         let found: Vec<String> = found.iter().map(|cause| cause.replace(&place, "P")).collect();
         assert_eq!(found, expected, "{schema}");
@@ -176,7 +176,7 @@ fn the_root_of_a_schema_describes_whole_objects() {
         (json!({"type": "object", "required": ["spec"], "description": "d"}), status, vec![]),
     ];
     for (schema, more, expected) in rows {
-        let found = told(&made(json!([version(schema.clone(), more)])));
+        let found = errors_of(&lamp_crd(json!([version(schema.clone(), more)])));
         let found: Vec<String> = found.iter().map(|cause| cause.replace(ROOT, "R")).collect();
         assert_eq!(found, expected, "{schema}");
     }
@@ -196,7 +196,7 @@ fn rules_are_texts_first_and_expressions_after() {
     let place = format!("{ROOT}.properties[spec].properties[a]");
     for (rule, expected) in rows {
         let schema = with_field(json!({"type": "string", "x-kubernetes-validations": [rule]}));
-        let found = told(&made(json!([version(schema, json!({}))])));
+        let found = errors_of(&lamp_crd(json!([version(schema, json!({}))])));
         let own = format!("{place}.x-kubernetes-validations[0]");
         let found: Vec<String> = found.iter().map(|cause| cause.replace(&own, "V")).collect();
         assert_eq!(found, expected, "{rule}");
@@ -205,7 +205,7 @@ fn rules_are_texts_first_and_expressions_after() {
         json!({"type": "string", "maxLength": 9, "x-kubernetes-validations": [{"rule": "self == oldSelf"}]});
     let schema = with_field(json!({"type": "array", "maxItems": 9, "items": items}));
     let expected = format!("Invalid {place}.items.x-kubernetes-validations[0].rule");
-    assert_eq!(told(&made(json!([version(schema, json!({}))]))), [expected]);
+    assert_eq!(errors_of(&lamp_crd(json!([version(schema, json!({}))]))), [expected]);
 }
 
 #[test]
@@ -254,14 +254,14 @@ fn what_leads_to_fields_must_lead_there() {
     ];
     for (more, expected) in rows {
         let schema = with_field(json!({"type": "string"}));
-        assert_eq!(told(&made(json!([version(schema, more.clone())]))), expected, "{more}");
+        assert_eq!(errors_of(&lamp_crd(json!([version(schema, more.clone())]))), expected, "{more}");
     }
 }
 
 #[test]
 fn paths_go_through_fields_and_members() {
     let schema = json!({"properties": {"a.b": {"additionalProperties": {"type": "string"}}}});
-    let ok = |path: &str| fields::follow(path, &schema, true).map(|(names, _)| names.join("/"));
+    let ok = |path: &str| fields::resolve_path(path, &schema, true).map(|(names, _)| names.join("/"));
     assert_eq!(ok("['a.b'].c"), Ok("a.b/c".to_owned()));
     assert_eq!(ok(".a"), Err("does not refer to a valid field".to_owned()));
     assert_eq!(ok("a"), Err("expected [ or . but got: a".to_owned()));
@@ -272,12 +272,12 @@ fn paths_go_through_fields_and_members() {
 fn names_and_versions_are_told_in_order() {
     let good = || version(json!({"type": "object"}), json!({}));
     let changed = |pointer: &str, value: Value| {
-        let mut object = made(json!([good()]));
+        let mut object = lamp_crd(json!([good()]));
         *object.pointer_mut(pointer).unwrap() = value;
         object
     };
     let rows = [
-        (made(json!([good()])), vec![]),
+        (lamp_crd(json!([good()])), vec![]),
         (changed("/metadata/name", json!("x.gold.test")), vec!["Invalid metadata.name"]),
         (
             changed("/spec/versions/0/name", json!("V1")),
@@ -312,28 +312,28 @@ fn names_and_versions_are_told_in_order() {
         ),
     ];
     for (object, expected) in rows {
-        assert_eq!(told(&object), expected, "{object}");
+        assert_eq!(errors_of(&object), expected, "{object}");
     }
 }
 
 #[test]
 fn groups_of_the_community_need_an_approval() {
     let in_group = |annotation: &str| {
-        let mut object = made(json!([version(json!({"type": "object"}), json!({}))]));
+        let mut object = lamp_crd(json!([version(json!({"type": "object"}), json!({}))]));
         object["spec"]["group"] = json!("lamps.k8s.io");
         object["metadata"] =
             json!({"name": "lamps.lamps.k8s.io", "annotations": {"api-approved.kubernetes.io": annotation}});
         object
     };
     let at_annotation = "metadata.annotations[api-approved.kubernetes.io]";
-    assert_eq!(told(&in_group("")), [format!("Required {at_annotation}")]);
-    assert_eq!(told(&in_group("yes")), [format!("Invalid {at_annotation}")]);
-    assert!(told(&in_group("https://github.com/kubernetes/enhancements/pull/1")).is_empty());
-    assert!(told(&in_group("unapproved, a test")).is_empty());
+    assert_eq!(errors_of(&in_group("")), [format!("Required {at_annotation}")]);
+    assert_eq!(errors_of(&in_group("yes")), [format!("Invalid {at_annotation}")]);
+    assert!(errors_of(&in_group("https://github.com/kubernetes/enhancements/pull/1")).is_empty());
+    assert!(errors_of(&in_group("unapproved, a test")).is_empty());
     assert!(told_of_update(&in_group("yes"), &in_group("no")).is_empty());
     let state = |object: &Value| api_approval(object).map(|(status, reason, _)| (status, reason));
     assert_eq!(state(&in_group("unapproved")), Some(("False", "UnapprovedAnnotation")));
-    assert_eq!(state(&made(json!([]))), None);
+    assert_eq!(state(&lamp_crd(json!([]))), None);
 }
 
 #[test]
@@ -360,10 +360,10 @@ fn a_conversion_is_reached_as_webhooks_are() {
         ),
     ];
     for (conversion, expected) in rows {
-        let mut object = made(json!([version(json!({"type": "object"}), json!({}))]));
+        let mut object = lamp_crd(json!([version(json!({"type": "object"}), json!({}))]));
         object["spec"]["conversion"] = conversion.clone();
         let found: Vec<String> =
-            told(&object).iter().map(|cause| cause.replace("spec.conversion", "C")).collect();
+            errors_of(&object).iter().map(|cause| cause.replace("spec.conversion", "C")).collect();
         assert_eq!(found, expected, "{conversion}");
     }
 }
@@ -372,8 +372,8 @@ fn a_conversion_is_reached_as_webhooks_are() {
 fn a_stored_definition_keeps_some_of_its_faults() {
     let faulty =
         with_field(json!({"type": "array", "items": {"type": "object"}, "x-kubernetes-list-type": "set"}));
-    let old = made(json!([version(faulty, json!({}))]));
-    assert_eq!(told(&old).len(), 1);
+    let old = lamp_crd(json!([version(faulty, json!({}))]));
+    assert_eq!(errors_of(&old).len(), 1);
     assert_eq!(told_of_update(&old, &old), Vec::<String>::new());
     let mut new = old.clone();
     new["spec"]["scope"] = json!("Cluster");
@@ -387,7 +387,7 @@ fn a_stored_definition_keeps_some_of_its_faults() {
 #[test]
 fn versions_that_were_stored_are_kept_in_mind() {
     let version = |name: &str, storage: bool| json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema": {"type": "object"}}});
-    let old = made(json!([version("v1", true), version("v2", false)]));
+    let old = lamp_crd(json!([version("v1", true), version("v2", false)]));
     let mut new = old.clone();
     new["spec"]["versions"] = json!([version("v1", false), version("v2", true)]);
     CustomResourceDefinition.prepare_update(&mut new, &old);
@@ -400,7 +400,8 @@ fn versions_that_were_stored_are_kept_in_mind() {
 fn schemas_of_items_are_kept_like_others() {
     let items = json!({"type": "object", "odd": 1, "description": "", "default": null,
         "properties": {"b": {"type": "array", "items": {"type": "string", "odd": 1}}}});
-    let definition = made(json!([version(with_field(json!({"type": "array", "items": items})), json!({}))]));
+    let definition =
+        lamp_crd(json!([version(with_field(json!({"type": "array", "items": items})), json!({}))]));
     let kept =
         definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/a/items");
     let wanted =
@@ -412,13 +413,13 @@ fn schemas_of_items_are_kept_like_others() {
 fn unknown_formats_are_warned_of_once() {
     let schema = |format: &str| with_field(json!({"type": "string", "format": format}));
     let (old, new) = (
-        made(json!([version(schema("nosuch"), json!({}))])),
-        made(json!([version(schema("int32"), json!({}))])),
+        lamp_crd(json!([version(schema("nosuch"), json!({}))])),
+        lamp_crd(json!([version(schema("int32"), json!({}))])),
     );
     assert_eq!(CustomResourceDefinition.warnings(&old), ["unrecognized format \"nosuch\""]);
     assert!(CustomResourceDefinition.warnings_on_update(&old, &old).is_empty());
     assert_eq!(CustomResourceDefinition.warnings_on_update(&new, &old), ["unrecognized format \"int32\""]);
     let ranges = json!({"type": "array", "format": "cidr", "items": {"type": "string", "format": "cidr"}});
-    let ranges = made(json!([version(with_field(ranges), json!({}))]));
+    let ranges = lamp_crd(json!([version(with_field(ranges), json!({}))]));
     assert_eq!(CustomResourceDefinition.warnings(&ranges), ["unrecognized format \"cidr\""], "of the list");
 }

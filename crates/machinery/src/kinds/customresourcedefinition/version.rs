@@ -15,7 +15,7 @@ use crate::view::{at, flag, has, text};
 /// Bytes that the warning of a deprecated version may have.
 const WARNING_BYTES_MAX: usize = 256;
 /// What versions say of their objects.
-const PARTS: [&str; 4] = ["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
+const VERSION_FIELDS: [&str; 4] = ["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
 
 /// The versions of a definition that is written.
 pub(super) struct Versions<'a> {
@@ -23,10 +23,10 @@ pub(super) struct Versions<'a> {
     /// Those of the stored definition, by name.
     old: HashMap<&'a str, &'a Value>,
     /// The parts that all of them say alike.
-    alike: Vec<&'static str>,
+    common: Vec<&'static str>,
     tolerated: ValidationOptions,
     /// Whether unknown fields are kept whatever the schemas say.
-    is_careless: bool,
+    preserves_unknown: bool,
 }
 
 fn schema_of(version: &Value) -> &Value {
@@ -37,15 +37,19 @@ impl<'a> Versions<'a> {
     /// Those of a definition, of which `old` is stored.
     pub(super) fn new(definition: &'a Value, old: Option<&'a Value>) -> Self {
         let (all, old) = (super::versions(definition), old.map(super::versions).unwrap_or_default());
-        let had =
-            |is_so: fn(&Value) -> bool| old.iter().any(|version| schema::any(schema_of(version), is_so));
-        let is_alike = |name: &&str| all.windows(2).all(|pair| at(&pair[0], name) == at(&pair[1], name));
+        let had = |predicate: fn(&Value) -> bool| {
+            old.iter().any(|version| schema::any(schema_of(version), predicate))
+        };
+        let is_common = |name: &&str| all.windows(2).all(|pair| at(&pair[0], name) == at(&pair[1], name));
         Self {
             all,
             old: old.iter().map(|version| (text(version, "name"), version)).collect(),
-            alike: PARTS.into_iter().filter(is_alike).collect(),
-            tolerated: ValidationOptions { sets: had(lists::is_split_set), gaps: had(lists::has_gaps) },
-            is_careless: flag(definition, "spec.preserveUnknownFields"),
+            common: VERSION_FIELDS.into_iter().filter(is_common).collect(),
+            tolerated: ValidationOptions {
+                allow_non_atomic_sets: had(lists::is_non_atomic_set),
+                allow_optional_keys: had(lists::has_optional_keys),
+            },
+            preserves_unknown: flag(definition, "spec.preserveUnknownFields"),
         }
     }
 
@@ -57,24 +61,26 @@ impl<'a> Versions<'a> {
             errors.push(FieldError::required(item.child("schema").child("openAPIV3Schema"), ""));
         }
         let has_default: fn(&Value) -> bool = |schema| has(schema, "default");
-        if self.is_careless && self.all.iter().any(|version| schema::any(schema_of(version), has_default)) {
-            let why = "must be false in order to use defaults in the schema";
-            errors.push(FieldError::invalid(path.child("preserveUnknownFields"), true, why));
+        if self.preserves_unknown
+            && self.all.iter().any(|version| schema::any(schema_of(version), has_default))
+        {
+            let detail = "must be false in order to use defaults in the schema";
+            errors.push(FieldError::invalid(path.child("preserveUnknownFields"), true, detail));
         }
         for (i, version) in self.all.iter().enumerate() {
             let item = at_versions.index(i);
             label(text(version, "name"), &item.child("name"), errors);
             deprecation(version, &item, errors);
-            self.objects(version, false, &item, errors);
+            self.validate_fields(version, false, &item, errors);
         }
         let names: HashSet<&str> = self.all.iter().map(|version| text(version, "name")).collect();
         if names.len() != self.all.len() {
-            let why = "must contain unique version names";
-            errors.push(FieldError::invalid(at_versions, self.all.to_vec(), why));
+            let detail = "must contain unique version names";
+            errors.push(FieldError::invalid(at_versions, self.all.to_vec(), detail));
         }
         if self.all.iter().filter(|version| flag(version, "storage")).count() != 1 {
-            let why = "must have exactly one version marked as storage version";
-            errors.push(FieldError::invalid(at_versions, self.all.to_vec(), why));
+            let detail = "must have exactly one version marked as storage version";
+            errors.push(FieldError::invalid(at_versions, self.all.to_vec(), detail));
         }
         // The name of the first is kept at the top as well.
         if let Some(first) = self.all.first().map(|version| text(version, "name")).filter(|n| !n.is_empty()) {
@@ -85,7 +91,7 @@ impl<'a> Versions<'a> {
     /// Validates what is equal in all versions; `path` is the spec's.
     pub(super) fn validate_common(&self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if let Some(first) = self.all.first() {
-            self.objects(first, true, path, errors);
+            self.validate_fields(first, true, path, errors);
         }
     }
 
@@ -95,22 +101,27 @@ impl<'a> Versions<'a> {
     }
 
     /// Validates what a version says of its objects: what all say alike, or the rest.
-    fn objects(&self, version: &Value, alike: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    fn validate_fields(&self, version: &Value, common: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let own = |name: &str| {
-            Some(at(version, name)).filter(|own| !own.is_null() && self.alike.contains(&name) == alike)
+            Some(at(version, name)).filter(|own| !own.is_null() && self.common.contains(&name) == common)
         };
         let schema = own("schema").and_then(|schema| schema.get("openAPIV3Schema"));
         if let Some(schema) = schema {
             let has_status = |version: &Value| has(version, "subresources.status");
-            let about = SchemaOptions {
-                has_status: if alike { self.all.iter().any(has_status) } else { has_status(version) },
+            let options = SchemaOptions {
+                has_status: if common { self.all.iter().any(has_status) } else { has_status(version) },
                 is_stored: self.stored(version).is_some_and(|old| schema_of(old) == schema),
                 tolerated: self.tolerated,
             };
-            schema::validate(schema, about, &path.child(if alike { "validation" } else { "schema" }), errors);
+            schema::validate(
+                schema,
+                options,
+                &path.child(if common { "validation" } else { "schema" }),
+                errors,
+            );
         }
-        if let Some(parts) = own("subresources") {
-            fields::subresources(parts, &path.child("subresources"), errors);
+        if let Some(subresources) = own("subresources") {
+            fields::subresources(subresources, &path.child("subresources"), errors);
         }
         if let Some(columns) = own("additionalPrinterColumns").and_then(Value::as_array) {
             fields::columns(columns, &path.child("additionalPrinterColumns"), errors);
@@ -123,12 +134,12 @@ impl<'a> Versions<'a> {
                 fields::selectable(selectable, schema, is_stored, &at_fields, errors);
             }
             (Some(_), None) => {
-                let why = if alike {
+                let detail = if common {
                     "may only be set when validations.schema is included"
                 } else {
                     "may only be set when `version.schema.openAPIV3Schema` is not included"
                 };
-                errors.push(FieldError::invalid(at_fields, "", why));
+                errors.push(FieldError::invalid(at_fields, "", detail));
             }
             (None, _) => {}
         }
@@ -138,21 +149,22 @@ impl<'a> Versions<'a> {
 /// Only a deprecated version may have a warning, which must be one line to read.
 fn deprecation(version: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(warning) = at(version, "deprecationWarning").as_str() else { return };
-    let mut wrong = Vec::new();
+    let mut messages = Vec::new();
     if flag(version, "deprecated") {
         if warning.len() > WARNING_BYTES_MAX {
-            wrong.push(format!("must be <= {WARNING_BYTES_MAX} characters long"));
+            messages.push(format!("must be <= {WARNING_BYTES_MAX} characters long"));
         }
         if warning.is_empty() {
-            wrong.push("must not be an empty string".to_owned());
+            messages.push("must not be an empty string".to_owned());
         }
         let is_odd = |one: char| one != ' ' && (one.is_control() || one.is_whitespace());
         if let Some(at) = warning.find(is_odd) {
-            let why = "must only contain printable UTF-8 characters; non-printable character found at index";
-            wrong.push(format!("{why} {at}"));
+            let detail =
+                "must only contain printable UTF-8 characters; non-printable character found at index";
+            messages.push(format!("{detail} {at}"));
         }
     } else {
-        wrong.push("can only be set for deprecated versions".to_owned());
+        messages.push("can only be set for deprecated versions".to_owned());
     }
-    check::all(warning, wrong, &path.child("deprecationWarning"), errors);
+    check::report_invalid(warning, messages, &path.child("deprecationWarning"), errors);
 }

@@ -4,8 +4,8 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::super::{check, naming, pod};
-use super::claim::{self, Requests};
-use super::{device, few, slice, taint};
+use super::claim::{self, RequestNames};
+use super::{device, limit_items, slice, taint};
 use crate::view::{at, has, list, text};
 
 const RESULTS_MAX: usize = 32;
@@ -15,22 +15,23 @@ const SOURCES: [&str; 2] = ["FromClaim", "FromClass"];
 /// perhaps made under other rules.
 pub(super) fn validate(
     allocation: &Value,
-    requests: &Requests<'_>,
+    requests: &RequestNames<'_>,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
     let at_devices = path.child("devices");
     let at_results = at_devices.child("results");
-    let results = few(list(allocation, "devices.results"), RESULTS_MAX, &at_results, errors);
+    let results = limit_items(list(allocation, "devices.results"), RESULTS_MAX, &at_results, errors);
     for (i, one) in results.iter().enumerate() {
         result(one, requests, &at_results.index(i), errors);
     }
     let at_configs = at_devices.child("config");
     // Those of the claim and those of its classes.
-    let configs = few(list(allocation, "devices.config"), 2 * claim::CONFIGS_MAX, &at_configs, errors);
+    let configs =
+        limit_items(list(allocation, "devices.config"), 2 * claim::CONFIGS_MAX, &at_configs, errors);
     for (i, one) in configs.iter().enumerate() {
         let item = at_configs.index(i);
-        check::enumerated(one, "source", &SOURCES, &item, errors);
+        check::required_one_of(one, "source", &SOURCES, &item, errors);
         requests.references(one, &item, errors);
         claim::opaque(one, &item, errors);
     }
@@ -39,19 +40,19 @@ pub(super) fn validate(
     }
 }
 
-fn result(result: &Value, requests: &Requests<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn result(result: &Value, requests: &RequestNames<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     requests.reference(text(result, "request"), &path.child("request"), errors);
     naming::csi_driver(text(result, "driver"), &path.child("driver"), errors);
     slice::pool_name(text(result, "pool"), &path.child("pool"), errors);
     let name = text(result, "device");
-    check::all(name, names::dns1123_label(name), &path.child("device"), errors);
-    device::binding(result, path, errors);
+    check::report_invalid(name, names::dns1123_label(name), &path.child("device"), errors);
+    device::binding_conditions(result, path, errors);
     taint::tolerations(result, path, errors);
-    share(result, path, errors);
+    share_id(result, path, errors);
 }
 
 /// The rule of the id of a share in a device, if there is one.
-pub(super) fn share(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn share_id(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !has(device, "shareID") {
         return;
     }
@@ -61,8 +62,8 @@ pub(super) fn share(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErro
     let fits = id.len() == 36
         && id.bytes().enumerate().all(|(at, b)| if is_hyphen(at) { b == b'-' } else { is_digit(b) });
     if !fits {
-        let why = "uid must be in RFC 4122 normalized form, `xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx` with lowercase \
+        let detail = "uid must be in RFC 4122 normalized form, `xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx` with lowercase \
                    hexadecimal characters";
-        errors.push(FieldError::invalid(path.child("shareID"), id, why));
+        errors.push(FieldError::invalid(path.child("shareID"), id, detail));
     }
 }

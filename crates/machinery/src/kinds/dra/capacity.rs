@@ -18,24 +18,24 @@ pub(super) fn policy(capacity: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     let name = match (values.is_empty(), range.is_null()) {
         (true, true) => return,
         (false, false) => {
-            let why = "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the \
+            let detail = "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the \
                        same time";
-            errors.push(FieldError::forbidden(path, why));
+            errors.push(FieldError::forbidden(path, detail));
             return;
         }
         (false, true) => "validValues",
         (true, false) => "validRange",
     };
     let Some(default) = amount(policy, "default") else {
-        let why = format!("required when {name} is defined");
-        errors.push(FieldError::required(path.child("default"), why));
+        let detail = format!("required when {name} is defined");
+        errors.push(FieldError::required(path.child("default"), detail));
         return;
     };
-    let whole = amount(capacity, "value").unwrap_or(Quantity::ZERO);
+    let total = amount(capacity, "value").unwrap_or(Quantity::ZERO);
     if range.is_null() {
-        self::values(values, default, whole, &path.child(name), errors);
+        self::values(values, default, total, &path.child(name), errors);
     } else {
-        self::range(range, default, whole, &path.child(name), errors);
+        self::range(range, default, total, &path.child(name), errors);
     }
 }
 
@@ -46,40 +46,40 @@ fn amount(object: &Value, name: &str) -> Option<Quantity> {
 fn values(
     values: &[Value],
     default: Quantity,
-    whole: Quantity,
+    total: Quantity,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
     let amounts: Vec<Quantity> = values.iter().filter_map(|value| Quantity::from_value(value).ok()).collect();
     for (i, pair) in amounts.windows(2).enumerate().filter(|(_, pair)| pair[0] > pair[1]) {
-        let why = "values must be sorted in ascending order";
-        errors.push(FieldError::invalid(path.index(i + 1), pair[1].to_string(), why));
+        let detail = "values must be sorted in ascending order";
+        errors.push(FieldError::invalid(path.index(i + 1), pair[1].to_string(), detail));
     }
-    let amounts = super::few(&amounts, VALUES_MAX, path, errors);
-    for (i, amount) in amounts.iter().enumerate().filter(|(_, amount)| **amount > whole) {
-        let why = format!("option is larger than capacity value: {whole}");
-        errors.push(FieldError::invalid(path.index(i), amount.to_string(), why));
+    let amounts = super::limit_items(&amounts, VALUES_MAX, path, errors);
+    for (i, amount) in amounts.iter().enumerate().filter(|(_, amount)| **amount > total) {
+        let detail = format!("option is larger than capacity value: {total}");
+        errors.push(FieldError::invalid(path.index(i), amount.to_string(), detail));
     }
-    for i in check::repeated(amounts.iter().map(Quantity::nano)) {
+    for i in check::duplicate_indices(amounts.iter().map(Quantity::nano)) {
         errors.push(FieldError::duplicate(path.index(i), amounts[i].to_string()));
     }
     if !amounts.contains(&default) {
-        let why = "default value is not valid according to the requestPolicy";
-        errors.push(FieldError::invalid(path, default.to_string(), why));
+        let detail = "default value is not valid according to the requestPolicy";
+        errors.push(FieldError::invalid(path, default.to_string(), detail));
     }
 }
 
-fn range(range: &Value, default: Quantity, whole: Quantity, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn range(range: &Value, default: Quantity, total: Quantity, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (at_min, at_max, at_step) = (path.child("min"), path.child("max"), path.child("step"));
-    let mut refuse = |place: FieldPath<'_>, shown: Quantity, why: String| {
-        errors.push(FieldError::invalid(place, shown.to_string(), why));
+    let mut refuse = |at_field: FieldPath<'_>, shown: Quantity, detail: String| {
+        errors.push(FieldError::invalid(at_field, shown.to_string(), detail));
     };
     let Some(min) = amount(range, "min") else {
         errors.push(FieldError::required(at_min, "required when validRange is defined"));
         return;
     };
-    if min > whole {
-        refuse(at_min, min, format!("min is larger than capacity value: {whole}"));
+    if min > total {
+        refuse(at_min, min, format!("min is larger than capacity value: {total}"));
     }
     if default < min {
         refuse(at_min, default, format!("default is less than min: {min}"));
@@ -89,8 +89,8 @@ fn range(range: &Value, default: Quantity, whole: Quantity, path: &FieldPath<'_>
         if min > max {
             refuse(at_max, min, format!("min is larger than max: {max}"));
         }
-        if max > whole {
-            refuse(at_max, max, format!("max is larger than capacity value: {whole}"));
+        if max > total {
+            refuse(at_max, max, format!("max is larger than capacity value: {total}"));
         }
         if default > max {
             refuse(at_max, default, format!("default is more than max: {max}"));
@@ -102,8 +102,8 @@ fn range(range: &Value, default: Quantity, whole: Quantity, path: &FieldPath<'_>
         return;
     }
     let first = min.plus(step);
-    if first > whole {
-        refuse(at_step, step, format!("one step {first} is larger than capacity value: {whole}"));
+    if first > total {
+        refuse(at_step, step, format!("one step {first} is larger than capacity value: {total}"));
     }
     for value in [Some(default), max].into_iter().flatten() {
         if (value.units() - min.units()) % step.units() != 0 {

@@ -7,27 +7,29 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::super::{check, naming};
-use super::{device, few, selector, taint, unique};
+use super::{device, limit_items, selector, taint, unique};
 use crate::view::{at, has, int, list, list_mut, set_default, text};
 
 const REQUESTS_MAX: usize = 32;
 const CONSTRAINTS_MAX: usize = 32;
 /// Settings that one claim or class may have.
 pub(super) const CONFIGS_MAX: usize = 32;
-const CHOICES_MAX: usize = 8;
+const SUBREQUESTS_MAX: usize = 8;
 /// Bytes of an object that only a driver understands.
 const RAW_BYTES_MAX: usize = 10 * 1024;
 const MODES: [&str; 2] = ["All", "ExactCount"];
 
 /// A request for a number of devices that says none is for one.
-pub(super) fn default_counts(object: &mut Value, place: &str) {
-    for request in list_mut(object, place) {
+pub(super) fn default_counts(object: &mut Value, path: &str) {
+    for request in list_mut(object, path) {
         let Some(request) = request.as_object_mut() else { continue };
         if let Some(exactly) = request.get_mut("exactly") {
             default_count(exactly);
         }
-        for choice in request.get_mut("firstAvailable").and_then(Value::as_array_mut).into_iter().flatten() {
-            default_count(choice);
+        for subrequest in
+            request.get_mut("firstAvailable").and_then(Value::as_array_mut).into_iter().flatten()
+        {
+            default_count(subrequest);
         }
     }
 }
@@ -50,11 +52,11 @@ pub(super) fn opaque(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
         return;
     }
     naming::csi_driver(text(config, "opaque.driver"), &at_opaque.child("driver"), errors);
-    raw(at(config, "opaque.parameters"), &at_opaque.child("parameters"), errors);
+    raw_extension(at(config, "opaque.parameters"), &at_opaque.child("parameters"), errors);
 }
 
 /// The rules of an object that only a driver understands.
-pub(super) fn raw(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn raw_extension(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if value.is_null() {
         errors.push(FieldError::required(path, ""));
     } else if value.to_string().len() > RAW_BYTES_MAX {
@@ -65,21 +67,23 @@ pub(super) fn raw(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
 }
 
 /// The names of a claim's requests, each with those of the choices that it offers.
-pub(super) struct Requests<'a>(HashMap<&'a str, HashSet<&'a str>>);
+pub(super) struct RequestNames<'a>(HashMap<&'a str, HashSet<&'a str>>);
 
-impl<'a> Requests<'a> {
+impl<'a> RequestNames<'a> {
     /// Those of the devices that a claim is for.
-    pub(super) fn of(devices: &'a Value) -> Self {
-        let choices =
-            |request| list(request, "firstAvailable").iter().map(|choice| text(choice, "name")).collect();
-        let named = list(devices, "requests").iter().map(|request| (text(request, "name"), choices(request)));
+    pub(super) fn new(devices: &'a Value) -> Self {
+        let subrequests = |request| {
+            list(request, "firstAvailable").iter().map(|subrequest| text(subrequest, "name")).collect()
+        };
+        let named =
+            list(devices, "requests").iter().map(|request| (text(request, "name"), subrequests(request)));
         Self(named.collect())
     }
 
     /// What a part of a claim is about must be requests of the claim.
     pub(super) fn references(&self, part: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let path = path.child("requests");
-        let references = few(list(part, "requests"), REQUESTS_MAX, &path, errors);
+        let references = limit_items(list(part, "requests"), REQUESTS_MAX, &path, errors);
         for (i, reference) in references.iter().enumerate() {
             self.reference(reference.as_str().unwrap_or_default(), &path.index(i), errors);
         }
@@ -91,39 +95,42 @@ impl<'a> Requests<'a> {
         let parts: Vec<&str> = reference.split('/').collect();
         if parts.len() <= 2 {
             for part in &parts {
-                check::all(part, names::dns1123_label(part), path, errors);
+                check::report_invalid(part, names::dns1123_label(part), path, errors);
             }
         }
         let is_known = match parts[..] {
             [name] => self.0.contains_key(name),
-            [name, choice] => self.0.get(name).is_some_and(|choices| choices.contains(choice)),
+            [name, subrequest] => {
+                self.0.get(name).is_some_and(|subrequests| subrequests.contains(subrequest))
+            }
             _ => false,
         };
         if !is_known {
-            let why = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
-            errors.push(FieldError::invalid(path, reference, why));
+            let detail = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
+            errors.push(FieldError::invalid(path, reference, detail));
         }
     }
 }
 
 /// Finds what is wrong with the devices that a claim is for.
 pub(super) fn devices(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let known = Requests::of(devices);
+    let known = RequestNames::new(devices);
     let at_requests = path.child("requests");
-    let requests = few(list(devices, "requests"), REQUESTS_MAX, &at_requests, errors);
+    let requests = limit_items(list(devices, "requests"), REQUESTS_MAX, &at_requests, errors);
     for (i, one) in requests.iter().enumerate() {
         request(one, &at_requests.index(i), errors);
     }
     unique(requests, |request| text(request, "name"), &at_requests, errors);
     let at_constraints = path.child("constraints");
-    let constraints = few(list(devices, "constraints"), CONSTRAINTS_MAX, &at_constraints, errors);
+    let constraints = limit_items(list(devices, "constraints"), CONSTRAINTS_MAX, &at_constraints, errors);
     for (i, one) in constraints.iter().enumerate() {
         let item = at_constraints.index(i);
         known.references(one, &item, errors);
         constraint(one, &item, errors);
     }
     let at_configs = path.child("config");
-    for (i, one) in few(list(devices, "config"), CONFIGS_MAX, &at_configs, errors).iter().enumerate() {
+    for (i, one) in limit_items(list(devices, "config"), CONFIGS_MAX, &at_configs, errors).iter().enumerate()
+    {
         let item = at_configs.index(i);
         known.references(one, &item, errors);
         opaque(one, &item, errors);
@@ -134,56 +141,57 @@ pub(super) fn devices(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldE
 fn constraint(constraint: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(name) = ["matchAttribute", "distinctAttribute"].into_iter().find(|name| has(constraint, name))
     else {
-        let why = "exactly one of \"matchAttribute\" or \"distinctAttribute\" is required, but multiple fields are set";
-        errors.push(FieldError::required(path, why));
+        let detail = "exactly one of \"matchAttribute\" or \"distinctAttribute\" is required, but multiple fields are set";
+        errors.push(FieldError::required(path, detail));
         return;
     };
     let (attribute, place) = (text(constraint, name), path.child(name));
-    device::qualified(attribute, &place, errors);
+    device::qualified_name(attribute, &place, errors);
     if !attribute.contains('/') {
-        let why = "a fully qualified name must be a domain and a name separated by a slash";
-        errors.push(FieldError::invalid(place, attribute, why));
+        let detail = "a fully qualified name must be a domain and a name separated by a slash";
+        errors.push(FieldError::invalid(place, attribute, detail));
     }
 }
 
 fn request(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let name = text(request, "name");
-    check::all(name, names::dns1123_label(name), &path.child("name"), errors);
-    let choices = list(request, "firstAvailable");
-    match (has(request, "exactly"), choices.is_empty()) {
+    check::report_invalid(name, names::dns1123_label(name), &path.child("name"), errors);
+    let subrequests = list(request, "firstAvailable");
+    match (has(request, "exactly"), subrequests.is_empty()) {
         (false, true) => {
-            let why = "exactly one of `exactly` or `firstAvailable` is required";
-            errors.push(FieldError::required(path, why));
+            let detail = "exactly one of `exactly` or `firstAvailable` is required";
+            errors.push(FieldError::required(path, detail));
         }
         (true, false) => {
-            let why = "exactly one of `exactly` or `firstAvailable` is required, but multiple fields are set";
-            errors.push(FieldError::invalid(path, Value::Null, why));
+            let detail =
+                "exactly one of `exactly` or `firstAvailable` is required, but multiple fields are set";
+            errors.push(FieldError::invalid(path, Value::Null, detail));
         }
-        (true, true) => wanted(at(request, "exactly"), &path.child("exactly"), errors),
+        (true, true) => exact_request(at(request, "exactly"), &path.child("exactly"), errors),
         (false, false) => {
-            let at_choices = path.child("firstAvailable");
-            let choices = few(choices, CHOICES_MAX, &at_choices, errors);
-            for (i, choice) in choices.iter().enumerate() {
-                let (item, name) = (at_choices.index(i), text(choice, "name"));
-                check::all(name, names::dns1123_label(name), &item.child("name"), errors);
-                wanted(choice, &item, errors);
+            let at_subrequests = path.child("firstAvailable");
+            let subrequests = limit_items(subrequests, SUBREQUESTS_MAX, &at_subrequests, errors);
+            for (i, subrequest) in subrequests.iter().enumerate() {
+                let (item, name) = (at_subrequests.index(i), text(subrequest, "name"));
+                check::report_invalid(name, names::dns1123_label(name), &item.child("name"), errors);
+                exact_request(subrequest, &item, errors);
             }
-            unique(choices, |choice| text(choice, "name"), &at_choices, errors);
+            unique(subrequests, |subrequest| text(subrequest, "name"), &at_subrequests, errors);
         }
     }
 }
 
-fn wanted(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn exact_request(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let class = check::required(request, "deviceClassName", path, errors);
     if !class.is_empty() {
-        check::all(class, names::dns1123_subdomain(class), &path.child("deviceClassName"), errors);
+        check::report_invalid(class, names::dns1123_subdomain(class), &path.child("deviceClassName"), errors);
     }
-    selector::all(list(request, "selectors"), &path.child("selectors"), errors);
+    selector::validate(list(request, "selectors"), &path.child("selectors"), errors);
     let (mode, count) = (text(request, "allocationMode"), int(request, "count").unwrap_or_default());
     match mode {
         "All" if count != 0 => {
-            let why = "must not be specified when allocationMode is 'All'";
-            errors.push(FieldError::invalid(path.child("count"), count, why));
+            let detail = "must not be specified when allocationMode is 'All'";
+            errors.push(FieldError::invalid(path.child("count"), count, detail));
         }
         "ExactCount" if count <= 0 => {
             errors.push(FieldError::invalid(path.child("count"), count, "must be greater than zero"));

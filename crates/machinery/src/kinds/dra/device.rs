@@ -10,11 +10,11 @@ use regex::Regex;
 use serde_json::Value;
 
 use super::super::{check, naming, pod};
-use super::{capacity, counters, few, slice, taint};
+use super::{capacity, counters, limit_items, slice, taint};
 use crate::view::{at, flag, has, list, text};
 
 /// Most attributes and capacities of one device.
-const FACTS_MAX: usize = 32;
+const ATTRIBUTES_MAX: usize = 32;
 /// Longest text of an attribute, in bytes.
 const TEXT_BYTES_MAX: usize = 64;
 /// Longest name of an attribute or a capacity without its domain, in bytes.
@@ -34,7 +34,7 @@ const NOT_ONE_NODE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNo
                             `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
 
 /// Removes what a device may say only where features are on that are not offered.
-pub(super) fn drop_unoffered(device: &mut Value) {
+pub(super) fn drop_disabled_fields(device: &mut Value) {
     let Some(device) = device.as_object_mut() else { return };
     device.remove("nodeAllocatableResourceMappings");
     let attributes = device.get_mut("attributes").and_then(Value::as_object_mut);
@@ -51,45 +51,46 @@ pub(super) fn drop_unoffered(device: &mut Value) {
 pub(super) fn validate(
     device: &Value,
     old: Option<&Value>,
-    is_placed: bool,
+    per_device_nodes: bool,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
     let name = text(device, "name");
-    check::all(name, names::dns1123_label(name), &path.child("name"), errors);
-    let facts = ["attributes", "capacity"].map(|name| at(device, name).as_object());
-    let count = facts.iter().flatten().map(|facts| facts.len()).sum::<usize>();
-    if count > FACTS_MAX {
-        let why = format!("the total number of attributes and capacities must not exceed {FACTS_MAX}");
-        errors.push(FieldError::invalid(path, count, why));
+    check::report_invalid(name, names::dns1123_label(name), &path.child("name"), errors);
+    let maps = ["attributes", "capacity"].map(|name| at(device, name).as_object());
+    let count = maps.iter().flatten().map(|maps| maps.len()).sum::<usize>();
+    if count > ATTRIBUTES_MAX {
+        let detail =
+            format!("the total number of attributes and capacities must not exceed {ATTRIBUTES_MAX}");
+        errors.push(FieldError::invalid(path, count, detail));
     }
-    let [attributes, capacities] = facts;
+    let [attributes, capacities] = maps;
     let (at_attributes, at_capacity) = (path.child("attributes"), path.child("capacity"));
     for (name, attribute) in attributes.into_iter().flatten() {
-        qualified(name, &at_attributes, errors);
-        value(attribute, &at_attributes.key(&shown(name)), errors);
+        qualified_name(name, &at_attributes, errors);
+        attribute_value(attribute, &at_attributes.key(&truncate_key(name)), errors);
     }
     for (name, amount) in capacities.into_iter().flatten() {
-        qualified(name, &at_capacity, errors);
-        let name = shown(name);
+        qualified_name(name, &at_capacity, errors);
+        let name = truncate_key(name);
         let item = at_capacity.key(&name);
         if flag(device, "allowMultipleAllocations") {
             capacity::policy(amount, &item, errors);
         } else if has(amount, "requestPolicy") {
-            let why = "allowMultipleAllocations must be true";
-            errors.push(FieldError::forbidden(item.child("requestPolicy"), why));
+            let detail = "allowMultipleAllocations must be true";
+            errors.push(FieldError::forbidden(item.child("requestPolicy"), detail));
         }
     }
     if old.is_none_or(|old| at(old, "taints") != at(device, "taints")) {
         taint::taints(device, path, errors);
     }
     counters::consumed(device, path, errors);
-    nodes(device, is_placed, path, errors);
-    binding(device, path, errors);
+    node_selection(device, per_device_nodes, path, errors);
+    binding_conditions(device, path, errors);
 }
 
 /// The name of a fact as errors show it: without the middle of a long one.
-fn shown(name: &str) -> Cow<'_, str> {
+fn truncate_key(name: &str) -> Cow<'_, str> {
     const DOTS: &str = "...";
     if name.len() <= KEY_BYTES_MAX {
         return Cow::Borrowed(name);
@@ -102,7 +103,7 @@ fn shown(name: &str) -> Cow<'_, str> {
 
 /// The rule of the names of facts: `domain/name`, or a name alone, which is the driver's. What has more
 /// slashes passes, as by kube-apiserver.
-pub(super) fn qualified(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn qualified_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match name.split('/').collect::<Vec<_>>()[..] {
         [id] => identifier(id, path, errors),
         [domain, id] => {
@@ -127,20 +128,20 @@ fn identifier(id: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     let is_word = id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
     if !is_word || id.is_empty() || id.starts_with(|c: char| c.is_ascii_digit()) {
-        let why = "a valid C identifier must start with alphabetic character or '_', followed by a string of \
+        let detail = "a valid C identifier must start with alphabetic character or '_', followed by a string of \
                    alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for \
                    validation is '[A-Za-z_][A-Za-z0-9_]*')";
-        errors.push(FieldError::invalid(path, id, why));
+        errors.push(FieldError::invalid(path, id, detail));
     }
 }
 
-fn value(attribute: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn attribute_value(attribute: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["string", "version"] {
         let (value, at_value) = (text(attribute, name), path.child(name));
         let is_version = || SEMANTIC_VERSION.as_ref().is_some_and(|version| version.is_match(value));
         if name == "version" && has(attribute, name) && !is_version() {
-            let why = "must be a string compatible with semver.org spec 2.0.0";
-            errors.push(FieldError::invalid(at_value, value, why));
+            let detail = "must be a string compatible with semver.org spec 2.0.0";
+            errors.push(FieldError::invalid(at_value, value, detail));
         }
         if value.len() > TEXT_BYTES_MAX {
             errors.push(FieldError::too_long(at_value, TEXT_BYTES_MAX));
@@ -154,51 +155,52 @@ fn value(attribute: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// A device says which nodes reach it just if its slice leaves that to devices.
-fn nodes(device: &Value, is_placed: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let places = ["nodeName", "nodeSelector", "allNodes"];
-    if !is_placed {
-        if places.iter().any(|name| has(device, name)) {
-            let why = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is \
+fn node_selection(device: &Value, per_device_nodes: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let fields = ["nodeName", "nodeSelector", "allNodes"];
+    if !per_device_nodes {
+        if fields.iter().any(|name| has(device, name)) {
+            let detail = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is \
                        set to true in the ResourceSlice spec";
-            errors.push(FieldError::invalid(path, Value::Null, why));
+            errors.push(FieldError::invalid(path, Value::Null, detail));
         }
         return;
     }
-    let mut told = Vec::new();
+    let mut set_fields = Vec::new();
     let node = text(device, "nodeName");
     if !node.is_empty() {
-        told.push("`nodeName`");
-        check::all(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
+        set_fields.push("`nodeName`");
+        check::report_invalid(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
     } else if has(device, "nodeName") {
         errors.push(FieldError::invalid(path.child("nodeName"), node, "must not be empty"));
     }
     if has(device, "nodeSelector") {
-        told.push("`nodeSelector`");
+        set_fields.push("`nodeSelector`");
         pod::node_selector(at(device, "nodeSelector"), &path.child("nodeSelector"), errors);
     }
     if slice::true_or_unset(device, "allNodes", path, errors) {
-        told.push("`allNodes`");
+        set_fields.push("`allNodes`");
     }
-    match told.len() {
+    match set_fields.len() {
         0 => errors.push(FieldError::required(path, NOT_ONE_NODE)),
         1 => {}
-        _ => errors.push(FieldError::invalid(path, format!("{{{}}}", told.join(", ")), NOT_ONE_NODE)),
+        _ => errors.push(FieldError::invalid(path, format!("{{{}}}", set_fields.join(", ")), NOT_ONE_NODE)),
     }
 }
 
 /// The rules of the conditions that a device waits for, and of those that end the wait.
-pub(super) fn binding(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn binding_conditions(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let [wanted, failed] = ["bindingConditions", "bindingFailureConditions"];
     for name in [wanted, failed] {
-        let place = path.child(name);
-        for (i, one) in few(list(device, name), CONDITIONS_MAX, &place, errors).iter().enumerate() {
+        let at_field = path.child(name);
+        for (i, one) in limit_items(list(device, name), CONDITIONS_MAX, &at_field, errors).iter().enumerate()
+        {
             let one = one.as_str().unwrap_or_default();
-            check::all(one, names::qualified_name(one), &place.index(i), errors);
+            check::report_invalid(one, names::qualified_name(one), &at_field.index(i), errors);
         }
     }
     let (good, bad) = (list(device, wanted), list(device, failed));
     let (at_good, at_bad) = (path.child(wanted), path.child(failed));
-    for i in check::repeated(good) {
+    for i in check::duplicate_indices(good) {
         errors.push(FieldError::duplicate(at_good.index(i), good[i].clone()));
     }
     let known: HashSet<&Value> = good.iter().collect();
@@ -208,18 +210,18 @@ pub(super) fn binding(device: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
             errors.push(FieldError::duplicate(at_bad.index(i), one.clone()));
         }
         if known.contains(one) {
-            let why = "bindingFailureConditions must not overlap with bindingConditions";
-            errors.push(FieldError::invalid(at_bad.index(i), one.clone(), why));
+            let detail = "bindingFailureConditions must not overlap with bindingConditions";
+            errors.push(FieldError::invalid(at_bad.index(i), one.clone(), detail));
         }
     }
     match (good.is_empty(), bad.is_empty()) {
         (true, false) => {
-            let why = "bindingConditions are required to use bindingFailureConditions";
-            errors.push(FieldError::invalid(at_good, Value::Null, why));
+            let detail = "bindingConditions are required to use bindingFailureConditions";
+            errors.push(FieldError::invalid(at_good, Value::Null, detail));
         }
         (false, true) => {
-            let why = "bindingFailureConditions are required to use bindingConditions";
-            errors.push(FieldError::invalid(at_bad, Value::Null, why));
+            let detail = "bindingFailureConditions are required to use bindingConditions";
+            errors.push(FieldError::invalid(at_bad, Value::Null, detail));
         }
         _ => {}
     }
@@ -301,7 +303,7 @@ mod tests {
         ];
         for (given, expected) in rows {
             let mut errors = FieldErrors::new();
-            nodes(&given, true, &FieldPath::new("d"), &mut errors);
+            node_selection(&given, true, &FieldPath::new("d"), &mut errors);
             assert_eq!(errors.into_iter().map(|error| error.path).collect::<Vec<_>>(), expected, "{given}");
         }
     }
@@ -309,9 +311,9 @@ mod tests {
     #[test]
     fn long_names_are_shown_without_their_middle() {
         let name = format!("{}/{}", "d".repeat(80), "n".repeat(40));
-        let told = shown(&name);
-        assert_eq!(told.len(), KEY_BYTES_MAX);
-        assert!(told.starts_with("ddd") && told.contains("...") && told.ends_with("nnn"));
-        assert_eq!(shown("a/b"), "a/b");
+        let set_fields = truncate_key(&name);
+        assert_eq!(set_fields.len(), KEY_BYTES_MAX);
+        assert!(set_fields.starts_with("ddd") && set_fields.contains("...") && set_fields.ends_with("nnn"));
+        assert_eq!(truncate_key("a/b"), "a/b");
     }
 }

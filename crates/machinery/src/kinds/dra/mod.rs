@@ -33,17 +33,17 @@ pub(super) struct ResourceSlice;
 impl Kind for DeviceClass {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-        selector::all(list(spec, "selectors"), &path.child("selectors"), errors);
+        selector::validate(list(spec, "selectors"), &path.child("selectors"), errors);
         let at_configs = path.child("config");
         for (i, config) in
-            few(list(spec, "config"), claim::CONFIGS_MAX, &at_configs, errors).iter().enumerate()
+            limit_items(list(spec, "config"), claim::CONFIGS_MAX, &at_configs, errors).iter().enumerate()
         {
             claim::opaque(config, &at_configs.index(i), errors);
         }
         let name = text(spec, "extendedResourceName");
         if has(spec, "extendedResourceName") && !resource::is_extended(name) {
-            let why = "must be a valid extended resource name";
-            errors.push(FieldError::invalid(path.child("extendedResourceName"), name, why));
+            let detail = "must be a valid extended resource name";
+            errors.push(FieldError::invalid(path.child("extendedResourceName"), name, detail));
         }
     }
 
@@ -51,8 +51,8 @@ impl Kind for DeviceClass {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old)
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
@@ -66,7 +66,7 @@ impl Kind for ResourceClaim {
     }
 
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
-        status::forget_deallocated(new, old);
+        status::drop_deallocated(new, old);
     }
 
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
@@ -113,9 +113,9 @@ impl Kind for ResourceClaimTemplate {
 impl Kind for ResourceSlice {
     fn prepare_create(&self, object: &mut Value) {
         if let Some(devices) = get_mut(object, "spec.devices").and_then(Value::as_array_mut) {
-            devices.iter_mut().for_each(device::drop_unoffered);
+            devices.iter_mut().for_each(device::drop_disabled_fields);
         }
-        slice::forget_empty(object);
+        slice::drop_empty_lists(object);
     }
 
     fn prepare_update(&self, new: &mut Value, _old: &Value) {
@@ -134,8 +134,8 @@ impl Kind for ResourceSlice {
         true
     }
 
-    fn is_changed(&self, new: &Value, old: &Value) -> bool {
-        lifecycle::differs(new, old)
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        lifecycle::content_differs(new, old)
     }
 
     fn field_names(&self) -> &'static [&'static str] {
@@ -160,7 +160,7 @@ impl Kind for ResourceSlice {
 
 /// The items of a list that may have `max` of them. Of a longer one nothing is said but that: it may be
 /// there to keep the server busy.
-fn few<'a, T>(items: &'a [T], max: usize, path: &FieldPath<'_>, errors: &mut FieldErrors) -> &'a [T] {
+fn limit_items<'a, T>(items: &'a [T], max: usize, path: &FieldPath<'_>, errors: &mut FieldErrors) -> &'a [T] {
     if items.len() > max {
         errors.push(FieldError::too_many(path, items.len(), max));
         return &[];
@@ -175,7 +175,7 @@ fn unique<'a, K: Eq + Hash + Into<Value> + Copy>(
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    for i in check::repeated(items.iter().map(&key)) {
+    for i in check::duplicate_indices(items.iter().map(&key)) {
         errors.push(FieldError::duplicate(path.index(i), key(&items[i])));
     }
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
-use super::few;
+use super::limit_items;
 use crate::cel::{OutputType, Program, Size, Type};
 use crate::view::{has, text};
 
@@ -14,15 +14,15 @@ const EXPRESSION_BYTES_MAX: usize = 10 * 1024;
 /// Steps that an expression may take for the largest device.
 const COST_MAX: u64 = 1_000_000;
 /// Domains that a device's facts may be of, and facts of one domain.
-const FACTS_MAX: u64 = 32;
+const ATTRIBUTES_MAX: u64 = 32;
 /// Bytes of a domain, a name and the value of a fact.
 const DOMAIN_BYTES_MAX: u64 = 63;
 const NAME_BYTES_MAX: u64 = 32;
 const VALUE_BYTES_MAX: u64 = 64;
 
 /// Finds what is wrong with expressions that choose devices.
-pub(super) fn all(selectors: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    for (i, one) in few(selectors, SELECTORS_MAX, path, errors).iter().enumerate() {
+pub(super) fn validate(selectors: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    for (i, one) in limit_items(selectors, SELECTORS_MAX, path, errors).iter().enumerate() {
         let item = path.index(i);
         let at_cel = item.child("cel");
         if has(one, "cel") {
@@ -38,7 +38,7 @@ fn expression(source: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         errors.push(FieldError::too_long(path, EXPRESSION_BYTES_MAX));
         return;
     }
-    let why = match Program::compile_binding(source, &[("device", device())]) {
+    let detail = match Program::compile_with_bind(source, &[("device", device_type())]) {
         Ok(program) if !matches!(program.result, OutputType::Bool | OutputType::Dyn) => {
             format!("must evaluate to bool or the unknown type, not {}", program.result)
         }
@@ -48,13 +48,13 @@ fn expression(source: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             }
             return;
         }
-        Err(why) => why,
+        Err(detail) => detail,
     };
-    errors.push(FieldError::invalid(path, source, why));
+    errors.push(FieldError::invalid(path, source, detail));
 }
 
 /// What expressions know of a device.
-fn device() -> Type<'static> {
+fn device_type() -> Type<'static> {
     let by_domain = |value: Type<'static>| {
         let named = Type::Map(Box::new(Type::String), Box::new(value));
         Type::Map(Box::new(Type::String), Box::new(named))
@@ -69,8 +69,8 @@ fn device() -> Type<'static> {
 
 fn largest_device() -> Size<'static> {
     let by_domain = |value: Size<'static>| {
-        let named = Size::Map(FACTS_MAX, Rc::new(Size::Text(NAME_BYTES_MAX)), Rc::new(value));
-        Size::Map(FACTS_MAX, Rc::new(Size::Text(DOMAIN_BYTES_MAX)), Rc::new(named))
+        let named = Size::Map(ATTRIBUTES_MAX, Rc::new(Size::Text(NAME_BYTES_MAX)), Rc::new(value));
+        Size::Map(ATTRIBUTES_MAX, Rc::new(Size::Text(DOMAIN_BYTES_MAX)), Rc::new(named))
     };
     Size::Record(Rc::new([
         ("driver", Size::Text(DOMAIN_BYTES_MAX)),

@@ -4,7 +4,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::super::{check, naming, pod};
-use super::{counters, device, few, unique};
+use super::{counters, device, limit_items, unique};
 use crate::view::{at, flag, has, int, list, text};
 
 const DEVICES_MAX: usize = 128;
@@ -14,7 +14,7 @@ const COUNTER_SETS_MAX: usize = 8;
 const POOL_BYTES_MAX: usize = 253;
 
 /// Drops an empty list of a slice, unless there is the other list too: which of them is meant must be clear.
-pub(super) fn forget_empty(slice: &mut Value) {
+pub(super) fn drop_empty_lists(slice: &mut Value) {
     let names = ["devices", "sharedCounters"];
     let Some(spec) = slice.get_mut("spec").and_then(Value::as_object_mut) else { return };
     if !names.iter().all(|name| spec.get(*name).is_some_and(|list| !list.is_null())) {
@@ -30,22 +30,22 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut FieldErro
     naming::csi_driver(text(spec, "driver"), &path.child("driver"), errors);
     let at_pool = path.child("pool");
     pool(at(spec, "pool"), &at_pool, errors);
-    for (name, place) in [
+    for (name, at_field) in [
         ("pool.name", at_pool.child("name")),
         ("driver", path.child("driver")),
         ("nodeName", path.child("nodeName")),
     ] {
         if old.is_some_and(|old| at(old, name) != at(spec, name)) {
-            errors.push(FieldError::invalid(place, at(spec, name).clone(), check::IMMUTABLE));
+            errors.push(FieldError::invalid(at_field, at(spec, name).clone(), check::IMMUTABLE));
         }
     }
-    places(spec, &path, errors);
+    node_selection(spec, &path, errors);
     if has(spec, "sharedCounters") && has(spec, "devices") {
         errors.push(FieldError::invalid(path, "", "only one of `sharedCounters` or `devices` is allowed"));
     }
     devices(spec, old, &path.child("devices"), errors);
     let at_sets = path.child("sharedCounters");
-    let sets = few(list(spec, "sharedCounters"), COUNTER_SETS_MAX, &at_sets, errors);
+    let sets = limit_items(list(spec, "sharedCounters"), COUNTER_SETS_MAX, &at_sets, errors);
     for (i, set) in sets.iter().enumerate() {
         counters::set(set, "name", &at_sets.index(i), errors);
     }
@@ -57,7 +57,7 @@ fn devices(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut
     let is_complex =
         |device: &Value| ["taints", "consumesCounters"].iter().any(|name| !list(device, name).is_empty());
     let max = if all.iter().any(is_complex) { COMPLEX_DEVICES_MAX } else { DEVICES_MAX };
-    let devices = few(all, max, path, errors);
+    let devices = limit_items(all, max, path, errors);
     let before = old.map(|old| list(old, "devices")).unwrap_or_default();
     for (i, one) in devices.iter().enumerate() {
         let old = before.iter().find(|old| text(old, "name") == text(one, "name"));
@@ -70,12 +70,12 @@ fn pool(pool: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     pool_name(text(pool, "name"), &path.child("name"), errors);
     let count = int(pool, "resourceSliceCount").unwrap_or_default();
     if count <= 0 {
-        let place = path.child("resourceSliceCount");
-        errors.push(FieldError::invalid(place, count, "must be greater than zero"));
+        let at_field = path.child("resourceSliceCount");
+        errors.push(FieldError::invalid(at_field, count, "must be greater than zero"));
     }
     if let Some(generation) = int(pool, "generation").filter(|generation| *generation < 0) {
-        let why = "must be greater than or equal to zero";
-        errors.push(FieldError::invalid(path.child("generation"), generation, why));
+        let detail = "must be greater than or equal to zero";
+        errors.push(FieldError::invalid(path.child("generation"), generation, detail));
     }
 }
 
@@ -89,46 +89,46 @@ pub(super) fn pool_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErro
         errors.push(FieldError::too_long(path, POOL_BYTES_MAX));
     }
     for part in name.split('/') {
-        check::all(part, names::dns1123_subdomain(part), path, errors);
+        check::report_invalid(part, names::dns1123_subdomain(part), path, errors);
     }
 }
 
 /// A slice must say in one way from where its devices can be reached.
-fn places(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn node_selection(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     const ONE: &str =
         "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
-    let mut said = Vec::new();
+    let mut set_fields = Vec::new();
     if has(spec, "nodeName") {
         let node = text(spec, "nodeName");
         if node.is_empty() {
-            let why = "must be either unset or set to a non-empty string";
-            errors.push(FieldError::invalid(path.child("nodeName"), node, why));
+            let detail = "must be either unset or set to a non-empty string";
+            errors.push(FieldError::invalid(path.child("nodeName"), node, detail));
         } else {
-            said.push("`nodeName`");
-            check::all(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
+            set_fields.push("`nodeName`");
+            check::report_invalid(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
         }
     }
     if has(spec, "nodeSelector") {
-        said.push("`nodeSelector`");
+        set_fields.push("`nodeSelector`");
         let at_selector = path.child("nodeSelector");
         pod::node_selector(at(spec, "nodeSelector"), &at_selector, errors);
         let terms = list(spec, "nodeSelector.nodeSelectorTerms");
         if terms.len() != 1 {
-            let why = "must have exactly one node selector term";
-            errors.push(FieldError::invalid(at_selector.child("nodeSelectorTerms"), terms.to_vec(), why));
+            let detail = "must have exactly one node selector term";
+            errors.push(FieldError::invalid(at_selector.child("nodeSelectorTerms"), terms.to_vec(), detail));
         }
     }
     for (name, shown) in [("allNodes", "`allNodes`"), ("perDeviceNodeSelection", "`perDeviceNodeSelection`")]
     {
         if true_or_unset(spec, name, path, errors) {
-            said.push(shown);
+            set_fields.push(shown);
         }
     }
-    match said.len() {
+    match set_fields.len() {
         0 => errors.push(FieldError::required(path, ONE)),
         1 => {}
         _ => {
-            let shown = format!("{{{}}}", said.join(", "));
+            let shown = format!("{{{}}}", set_fields.join(", "));
             errors.push(FieldError::invalid(path, shown, format!("{ONE}, but multiple fields are set")));
         }
     }

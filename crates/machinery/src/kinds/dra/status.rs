@@ -7,8 +7,8 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
 use super::super::{check, counts, naming};
-use super::claim::{self, Requests};
-use super::{allocation, few, slice, unique};
+use super::claim::{self, RequestNames};
+use super::{allocation, limit_items, slice, unique};
 use crate::view::{at, get_mut, has, list, text};
 
 const CONSUMERS_MAX: usize = 256;
@@ -29,7 +29,7 @@ fn allocated(claim: &Value) -> HashSet<DeviceId<'_>> {
 }
 
 /// Removes what drivers told of devices that the claim has no longer.
-pub(super) fn forget_deallocated(new: &mut Value, old: &Value) {
+pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
     let mut gone = allocated(old);
     {
         let still = allocated(new);
@@ -47,7 +47,7 @@ pub(super) fn forget_deallocated(new: &mut Value, old: &Value) {
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let (status, before, path) = (at(new, "status"), at(old, "status"), FieldPath::new("status"));
     let at_consumers = path.child("reservedFor");
-    let consumers = few(list(status, "reservedFor"), CONSUMERS_MAX, &at_consumers, errors);
+    let consumers = limit_items(list(status, "reservedFor"), CONSUMERS_MAX, &at_consumers, errors);
     for (i, consumer) in consumers.iter().enumerate() {
         for name in ["resource", "name", "uid"] {
             check::required(consumer, name, &at_consumers.index(i), errors);
@@ -59,21 +59,22 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     for (i, one) in devices.iter().enumerate() {
         device(one, &allocated, &at_devices.index(i), errors);
     }
-    for i in check::repeated(devices.iter().map(id)) {
+    for i in check::duplicate_indices(devices.iter().map(id)) {
         errors.push(FieldError::duplicate(at_devices.index(i), id(&devices[i]).join("/")));
     }
     let (users, earlier) = (list(status, "reservedFor"), list(before, "reservedFor"));
     if !users.is_empty() && !has(status, "allocation") {
-        let why = "may not be specified when `allocated` is not set";
-        errors.push(FieldError::forbidden(at_consumers, why));
+        let detail = "may not be specified when `allocated` is not set";
+        errors.push(FieldError::forbidden(at_consumers, detail));
     } else if meta::is_deleting(new) && users.iter().any(|user| !earlier.contains(user)) {
-        let why = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
-        errors.push(FieldError::forbidden(at_consumers, why));
+        let detail =
+            "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
+        errors.push(FieldError::forbidden(at_consumers, detail));
     }
     if has(before, "allocation") && has(status, "allocation") {
         check::immutable(new, old, "status.allocation", errors);
     } else if has(status, "allocation") {
-        let requests = Requests::of(at(new, "spec.devices"));
+        let requests = RequestNames::new(at(new, "spec.devices"));
         allocation::validate(at(status, "allocation"), &requests, &path.child("allocation"), errors);
     }
 }
@@ -82,11 +83,11 @@ fn device(device: &Value, allocated: &HashSet<DeviceId<'_>>, path: &FieldPath<'_
     naming::csi_driver(text(device, "driver"), &path.child("driver"), errors);
     slice::pool_name(text(device, "pool"), &path.child("pool"), errors);
     let name = text(device, "device");
-    check::all(name, names::dns1123_label(name), &path.child("device"), errors);
-    allocation::share(device, path, errors);
+    check::report_invalid(name, names::dns1123_label(name), &path.child("device"), errors);
+    allocation::share_id(device, path, errors);
     if !allocated.contains(&id(device)) {
-        let why = "must be an allocated device in the claim";
-        errors.push(FieldError::invalid(path, id(device).join("/"), why));
+        let detail = "must be an allocated device in the claim";
+        errors.push(FieldError::invalid(path, id(device).join("/"), detail));
     }
     let (conditions, at_conditions) = (list(device, "conditions"), path.child("conditions"));
     if conditions.len() > CONDITIONS_MAX {
@@ -94,7 +95,7 @@ fn device(device: &Value, allocated: &HashSet<DeviceId<'_>>, path: &FieldPath<'_
     }
     counts::conditions(conditions, &at_conditions, errors);
     if has(device, "data") {
-        claim::raw(at(device, "data"), &path.child("data"), errors);
+        claim::raw_extension(at(device, "data"), &path.child("data"), errors);
     }
     let (network, at_network) = (at(device, "networkData"), path.child("networkData"));
     for (name, max) in
@@ -105,12 +106,12 @@ fn device(device: &Value, allocated: &HashSet<DeviceId<'_>>, path: &FieldPath<'_
         }
     }
     let at_addresses = at_network.child("ips");
-    let addresses = few(list(network, "ips"), ADDRESSES_MAX, &at_addresses, errors);
+    let addresses = limit_items(list(network, "ips"), ADDRESSES_MAX, &at_addresses, errors);
     for (i, address) in addresses.iter().enumerate() {
         let address = address.as_str().unwrap_or_default();
         if !is_interface_address(address) {
-            let why = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
-            errors.push(FieldError::invalid(at_addresses.index(i), address, why));
+            let detail = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
+            errors.push(FieldError::invalid(at_addresses.index(i), address, detail));
         }
     }
     unique(addresses, |address| address.as_str().unwrap_or_default(), &at_addresses, errors);

@@ -4,7 +4,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::super::check;
-use super::few;
+use super::limit_items;
 use crate::view::{list, text};
 
 /// Taints that one device may have.
@@ -14,12 +14,12 @@ const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 /// Finds what is wrong with the taints of a device.
 pub(super) fn taints(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("taints");
-    for (i, taint) in few(list(device, "taints"), TAINTS_MAX, &path, errors).iter().enumerate() {
+    for (i, taint) in limit_items(list(device, "taints"), TAINTS_MAX, &path, errors).iter().enumerate() {
         let item = path.index(i);
         let (key, value) = (text(taint, "key"), text(taint, "value"));
-        check::all(key, names::qualified_name(key), &item.child("key"), errors);
-        check::all(value, names::label_value(value), &item.child("value"), errors);
-        check::enumerated(taint, "effect", &EFFECTS, &item, errors);
+        check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
+        check::report_invalid(value, names::label_value(value), &item.child("value"), errors);
+        check::required_one_of(taint, "effect", &EFFECTS, &item, errors);
     }
 }
 
@@ -30,15 +30,15 @@ pub(super) fn tolerations(request: &Value, path: &FieldPath<'_>, errors: &mut Fi
         let item = path.index(i);
         let (key, value, at_value) = (text(one, "key"), text(one, "value"), item.child("value"));
         if !key.is_empty() {
-            check::all(key, names::qualified_name(key), &item.child("key"), errors);
+            check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
         }
         match text(one, "operator") {
             "Exists" if !value.is_empty() => {
                 errors.push(FieldError::invalid(at_value, value, "must be empty for operator `Exists`"));
             }
             "Exists" => {}
-            "Equal" => check::all(value, names::label_value(value), &at_value, errors),
-            _ => check::enumerated(one, "operator", &["Equal", "Exists"], &item, errors),
+            "Equal" => check::report_invalid(value, names::label_value(value), &at_value, errors),
+            _ => check::required_one_of(one, "operator", &["Equal", "Exists"], &item, errors),
         }
         check::one_of(one, "effect", &EFFECTS, &item, errors);
     }

@@ -7,7 +7,7 @@ fn paths(errors: FieldErrors) -> Vec<String> {
     errors.into_iter().map(|error| error.path).collect()
 }
 
-fn told(spec: Value) -> Vec<String> {
+fn errors_of(spec: Value) -> Vec<String> {
     let mut errors = FieldErrors::new();
     ResourceSlice.validate(&json!({ "spec": spec }), &mut errors);
     paths(errors)
@@ -72,7 +72,7 @@ fn a_slice_lies_in_one_place() {
         ),
     ];
     for (spec, expected) in rows {
-        assert_eq!(told(spec), expected);
+        assert_eq!(errors_of(spec), expected);
     }
 }
 
@@ -121,7 +121,7 @@ fn a_slice_has_devices_or_what_they_share() {
         (with("sharedCounters", json!(vec![json!({}); 9])), vec!["spec.sharedCounters"]),
     ];
     for (spec, expected) in rows {
-        assert_eq!(told(spec.clone()), expected, "{spec}");
+        assert_eq!(errors_of(spec.clone()), expected, "{spec}");
     }
 }
 

@@ -24,13 +24,13 @@ pub(super) fn validate(behavior: &Value, path: &FieldPath<'_>, errors: &mut Fiel
 
 fn rules(rules: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(window) = int(rules, "stabilizationWindowSeconds") {
-        let place = path.child("stabilizationWindowSeconds");
+        let at_window = path.child("stabilizationWindowSeconds");
         if window < 0 {
-            errors.push(FieldError::invalid(place, window, "must be greater than or equal to zero"));
+            errors.push(FieldError::invalid(at_window, window, "must be greater than or equal to zero"));
         }
         if window > WINDOW_MAX_S {
-            let why = format!("must be less than or equal to {WINDOW_MAX_S}");
-            errors.push(FieldError::invalid(place, window, why));
+            let detail = format!("must be less than or equal to {WINDOW_MAX_S}");
+            errors.push(FieldError::invalid(at_window, window, detail));
         }
     }
     let selection = text(rules, "selectPolicy");
@@ -55,8 +55,8 @@ fn rules(rules: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             }
         }
         if let Some(period) = int(policy, "periodSeconds").filter(|period| *period > PERIOD_MAX_S) {
-            let why = format!("must be less than or equal to {PERIOD_MAX_S}");
-            errors.push(FieldError::invalid(item.child("periodSeconds"), period, why));
+            let detail = format!("must be less than or equal to {PERIOD_MAX_S}");
+            errors.push(FieldError::invalid(item.child("periodSeconds"), period, detail));
         }
     }
     check::quantity(at(rules, "tolerance"), &path.child("tolerance"), errors);

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::super::{check, naming, resource};
-use super::{Version, reference};
+use super::{ApiVersionRule, reference};
 use crate::view::{at, has, int, text};
 
 /// The types, in the order of their names.
@@ -40,13 +40,13 @@ pub(super) fn validate(metric: &Value, path: &FieldPath<'_>, errors: &mut FieldE
         // Once more, as from kube-apiserver.
         errors.push(FieldError::not_supported(at_type, kind, &TYPES));
     } else if !present.contains(&expected) {
-        let why = "must populate information for the given metric source";
-        errors.push(FieldError::required(path.child(expected), why));
+        let detail = "must populate information for the given metric source";
+        errors.push(FieldError::required(path.child(expected), detail));
     }
     if present.len() > 1 {
         for field in present.iter().filter(|field| **field != expected) {
-            let why = "must populate the given metric source only";
-            errors.push(FieldError::forbidden(path.child(field), why));
+            let detail = "must populate the given metric source only";
+            errors.push(FieldError::forbidden(path.child(field), detail));
         }
     }
 }
@@ -55,39 +55,44 @@ fn source(field: &str, source: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     let (target, at_target) = (at(source, "target"), path.child("target"));
     match field {
         "object" => {
-            reference(at(source, "describedObject"), Version::Any, &path.child("describedObject"), errors);
+            reference(
+                at(source, "describedObject"),
+                ApiVersionRule::Any,
+                &path.child("describedObject"),
+                errors,
+            );
             identifier(source, path, errors);
-            numbers(target, &at_target, errors);
+            metric_target(target, &at_target, errors);
             if !has(target, "value") && !has(target, "averageValue") {
-                let why = "must set either a target value or averageValue";
-                errors.push(FieldError::required(at_target.child("averageValue"), why));
+                let detail = "must set either a target value or averageValue";
+                errors.push(FieldError::required(at_target.child("averageValue"), detail));
             }
         }
         "external" => {
             identifier(source, path, errors);
-            numbers(target, &at_target, errors);
+            metric_target(target, &at_target, errors);
             if !has(target, "value") && !has(target, "averageValue") {
-                let why = "must set either a target value for metric or a per-pod target";
-                errors.push(FieldError::required(at_target.child("averageValue"), why));
+                let detail = "must set either a target value for metric or a per-pod target";
+                errors.push(FieldError::required(at_target.child("averageValue"), detail));
             }
             if has(target, "value") && has(target, "averageValue") {
-                let why = "may not set both a target value for metric and a per-pod target";
-                errors.push(FieldError::forbidden(at_target.child("value"), why));
+                let detail = "may not set both a target value for metric and a per-pod target";
+                errors.push(FieldError::forbidden(at_target.child("value"), detail));
             }
         }
         "pods" => {
             identifier(source, path, errors);
-            numbers(target, &at_target, errors);
+            metric_target(target, &at_target, errors);
             if !has(target, "averageValue") {
-                let why = "must specify a positive target averageValue";
-                errors.push(FieldError::required(at_target.child("averageValue"), why));
+                let detail = "must specify a positive target averageValue";
+                errors.push(FieldError::required(at_target.child("averageValue"), detail));
             }
         }
-        _ => of_pods(field, source, path, errors),
+        _ => resource_source(field, source, path, errors),
     }
 }
 
-fn of_pods(field: &str, source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn resource_source(field: &str, source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (target, at_target) = (at(source, "target"), path.child("target"));
     let (name, is_of_container) = (text(source, "name"), field == "containerResource");
     if name.is_empty() {
@@ -99,35 +104,40 @@ fn of_pods(field: &str, source: &Value, path: &FieldPath<'_>, errors: &mut Field
     if is_of_container && container.is_empty() {
         errors.push(FieldError::required(path.child("container"), "must specify a container"));
     } else if is_of_container {
-        check::all(container, names::dns1123_label(container), &path.child("container"), errors);
+        check::report_invalid(container, names::dns1123_label(container), &path.child("container"), errors);
     }
-    numbers(target, &at_target, errors);
+    metric_target(target, &at_target, errors);
     match (has(target, "averageUtilization"), has(target, "averageValue")) {
         (false, false) => {
-            let why = "must set either a target raw value or a target utilization";
-            errors.push(FieldError::required(at_target.child("averageUtilization"), why));
+            let detail = "must set either a target raw value or a target utilization";
+            errors.push(FieldError::required(at_target.child("averageUtilization"), detail));
         }
         (true, true) => {
-            let why = "may not set both a target raw value and a target utilization";
-            errors.push(FieldError::forbidden(at_target.child("averageValue"), why));
+            let detail = "may not set both a target raw value and a target utilization";
+            errors.push(FieldError::forbidden(at_target.child("averageValue"), detail));
         }
         _ => {}
     }
 }
 
 fn identifier(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let place = path.child("metric");
-    naming::segment(text(source, "metric.name"), "must specify a metric name", &place.child("name"), errors);
+    let at_metric = path.child("metric");
+    naming::path_segment(
+        text(source, "metric.name"),
+        "must specify a metric name",
+        &at_metric.child("name"),
+        errors,
+    );
 }
 
-fn numbers(target: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn metric_target(target: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let kind = text(target, "type");
     if kind.is_empty() {
         errors.push(FieldError::required(path.child("type"), "must specify a metric target type"));
     }
     if !matches!(kind, "Utilization" | "Value" | "AverageValue") {
-        let why = "must be either Utilization, Value, or AverageValue";
-        errors.push(FieldError::invalid(path.child("type"), kind, why));
+        let detail = "must be either Utilization, Value, or AverageValue";
+        errors.push(FieldError::invalid(path.child("type"), kind, detail));
     }
     for name in ["value", "averageValue"] {
         if has(target, name) && !is_positive(at(target, name)) {
@@ -135,8 +145,8 @@ fn numbers(target: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             errors.push(FieldError::invalid(path.child(name), value, "must be positive"));
         }
     }
-    if let Some(share) = int(target, "averageUtilization").filter(|share| *share < 1) {
-        errors.push(FieldError::invalid(path.child("averageUtilization"), share, "must be greater than 0"));
+    if let Some(percent) = int(target, "averageUtilization").filter(|percent| *percent < 1) {
+        errors.push(FieldError::invalid(path.child("averageUtilization"), percent, "must be greater than 0"));
     }
 }
 

@@ -14,7 +14,7 @@ mod metric;
 /// The fewest replicas that may be asked for.
 const REPLICAS_MIN: i64 = 1;
 /// What an autoscaler without any metric keeps the processor at, in percent.
-const UTILIZATION: i64 = 80;
+const DEFAULT_CPU_PERCENT: i64 = 80;
 
 /// `autoscaling HorizontalPodAutoscaler`.
 pub(super) struct HorizontalPodAutoscaler;
@@ -25,7 +25,7 @@ impl Kind for HorizontalPodAutoscaler {
         set_default(spec, "minReplicas", || 1.into());
         if spec.get("metrics").and_then(Value::as_array).is_none_or(Vec::is_empty) {
             let cpu = json!([{"type": "Resource", "resource": {"name": "cpu",
-                "target": {"type": "Utilization", "averageUtilization": UTILIZATION}}}]);
+                "target": {"type": "Utilization", "averageUtilization": DEFAULT_CPU_PERCENT}}}]);
             spec.insert("metrics".to_owned(), cpu);
         }
         let Some(behavior) = spec.get_mut("behavior").filter(|b| b.is_object()) else { return };
@@ -47,15 +47,19 @@ impl Kind for HorizontalPodAutoscaler {
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         // The only kind that scales and is in no group.
-        let is_old = text(object, "spec.scaleTargetRef.kind") == "ReplicationController";
-        self::spec(at(object, "spec"), if is_old { Version::Any } else { Version::Grouped }, errors);
+        let is_core = text(object, "spec.scaleTargetRef.kind") == "ReplicationController";
+        self::spec(
+            at(object, "spec"),
+            if is_core { ApiVersionRule::Any } else { ApiVersionRule::Grouped },
+            errors,
+        );
     }
 
     fn validate_changed(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         let target =
             |object| ["apiVersion", "kind"].map(|name| text(at(object, "spec.scaleTargetRef"), name));
         if target(new) == target(old) {
-            self::spec(at(new, "spec"), Version::Kept, errors);
+            self::spec(at(new, "spec"), ApiVersionRule::Unchanged, errors);
         } else {
             self.validate(new, errors);
         }
@@ -71,20 +75,20 @@ impl Kind for HorizontalPodAutoscaler {
     }
 }
 
-fn spec(spec: &Value, target: Version, errors: &mut FieldErrors) {
+fn spec(spec: &Value, target: ApiVersionRule, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
     let (min, max) = (int(spec, "minReplicas"), int(spec, "maxReplicas").unwrap_or_default());
     if let Some(min) = min.filter(|min| *min < REPLICAS_MIN) {
-        let why = format!("must be greater than or equal to {REPLICAS_MIN}");
-        errors.push(FieldError::invalid(path.child("minReplicas"), min, why));
+        let detail = format!("must be greater than or equal to {REPLICAS_MIN}");
+        errors.push(FieldError::invalid(path.child("minReplicas"), min, detail));
     }
     let at_max = path.child("maxReplicas");
     if max < 1 {
         errors.push(FieldError::required(at_max, "must be set and greater than 0"));
     }
     if min.is_some_and(|min| max < min) {
-        let why = "must be greater than or equal to `minReplicas`";
-        errors.push(FieldError::invalid(at_max, max, why));
+        let detail = "must be greater than or equal to `minReplicas`";
+        errors.push(FieldError::invalid(at_max, max, detail));
     }
     reference(at(spec, "scaleTargetRef"), target, &path.child("scaleTargetRef"), errors);
     let at_metrics = path.child("metrics");
@@ -94,36 +98,37 @@ fn spec(spec: &Value, target: Version, errors: &mut FieldErrors) {
     }
     let from_outside = |metric: &Value| matches!(text(metric, "type"), "Object" | "External");
     if min == Some(0) && !metrics.iter().any(from_outside) {
-        let why = "must specify at least one Object or External metric to support scaling to zero replicas";
-        errors.push(FieldError::forbidden(at_metrics, why));
+        let detail =
+            "must specify at least one Object or External metric to support scaling to zero replicas";
+        errors.push(FieldError::forbidden(at_metrics, detail));
     }
     behavior::validate(at(spec, "behavior"), &path.child("behavior"), errors);
 }
 
 /// What is expected of the version in a reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Version {
+enum ApiVersionRule {
     /// It names a group.
     Grouped,
     /// It may be of the core group, which has no name.
     Any,
     /// Nothing: it was there before.
-    Kept,
+    Unchanged,
 }
 
 /// The rules of a reference to an object of any kind.
-fn reference(reference: &Value, expected: Version, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    naming::segment(text(reference, "kind"), "", &path.child("kind"), errors);
-    naming::segment(text(reference, "name"), "", &path.child("name"), errors);
-    let (version, place) = (text(reference, "apiVersion"), path.child("apiVersion"));
+fn reference(reference: &Value, expected: ApiVersionRule, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    naming::path_segment(text(reference, "kind"), "", &path.child("kind"), errors);
+    naming::path_segment(text(reference, "name"), "", &path.child("name"), errors);
+    let (version, at_version) = (text(reference, "apiVersion"), path.child("apiVersion"));
     match split_api_version(version) {
-        _ if expected == Version::Kept => {}
+        _ if expected == ApiVersionRule::Unchanged => {}
         None => {
-            let why = format!("unexpected GroupVersion string: {version}");
-            errors.push(FieldError::invalid(place, version, why));
+            let detail = format!("unexpected GroupVersion string: {version}");
+            errors.push(FieldError::invalid(at_version, version, detail));
         }
-        Some(("", _)) if expected == Version::Grouped => {
-            errors.push(FieldError::invalid(place, version, "apiVersion must specify API group"));
+        Some(("", _)) if expected == ApiVersionRule::Grouped => {
+            errors.push(FieldError::invalid(at_version, version, "apiVersion must specify API group"));
         }
         Some(_) => {}
     }

@@ -44,8 +44,8 @@ fn rule(
     match text(rule, "action") {
         "" => errors.push(FieldError::required(at_action, format!("valid values: {ACTIONS:?}"))),
         "FailIndex" if !has(spec, "backoffLimitPerIndex") => {
-            let why = "requires the backoffLimitPerIndex to be set";
-            errors.push(FieldError::invalid(at_action, "FailIndex", why));
+            let detail = "requires the backoffLimitPerIndex to be set";
+            errors.push(FieldError::invalid(at_action, "FailIndex", detail));
         }
         action if !ACTIONS.contains(&action) => {
             errors.push(FieldError::not_supported(at_action, action, &ACTIONS));
@@ -63,11 +63,11 @@ fn rule(
     for (i, condition) in conditions.iter().enumerate() {
         let item = at_conditions.index(i);
         let kind = text(condition, "type");
-        check::all(kind, names::qualified_name(kind), &item.child("type"), errors);
+        check::report_invalid(kind, names::qualified_name(kind), &item.child("type"), errors);
         match text(condition, "status") {
             "" => {
-                let why = format!("valid values: {STATUSES:?}");
-                errors.push(FieldError::required(item.child("status"), why));
+                let detail = format!("valid values: {STATUSES:?}");
+                errors.push(FieldError::required(item.child("status"), detail));
             }
             status if !STATUSES.contains(&status) => {
                 errors.push(FieldError::not_supported(item.child("status"), status, &STATUSES));
@@ -76,12 +76,14 @@ fn rule(
         }
     }
     match (codes.is_null(), conditions.is_empty()) {
-        (false, false) => errors.push(FieldError::broken(
+        (false, false) => errors.push(FieldError::invalid_without_value(
             path,
             "specifying both OnExitCodes and OnPodConditions is not supported",
         )),
-        (true, true) => errors
-            .push(FieldError::broken(path, "specifying one of OnExitCodes and OnPodConditions is required")),
+        (true, true) => errors.push(FieldError::invalid_without_value(
+            path,
+            "specifying one of OnExitCodes and OnPodConditions is required",
+        )),
         _ => {}
     }
 }
@@ -96,8 +98,8 @@ fn exit_codes(codes: &Value, containers: &HashSet<&str>, path: &FieldPath<'_>, e
     }
     let name = text(codes, "containerName");
     if has(codes, "containerName") && !containers.contains(name) {
-        let why = "must be one of the container or initContainer names in the pod template";
-        errors.push(FieldError::invalid(path.child("containerName"), name, why));
+        let detail = "must be one of the container or initContainer names in the pod template";
+        errors.push(FieldError::invalid(path.child("containerName"), name, detail));
     }
     let at_values = path.child("values");
     let values = list(codes, "values");
@@ -107,13 +109,13 @@ fn exit_codes(codes: &Value, containers: &HashSet<&str>, path: &FieldPath<'_>, e
         errors.push(FieldError::too_many(at_values, values.len(), EXIT_CODES_MAX));
     }
     let code = |value: &Value| value.as_i64().unwrap_or_default();
-    let twice = check::repeated(values);
+    let duplicates = check::duplicate_indices(values);
     for (i, value) in values.iter().enumerate() {
         if operator == "In" && code(value) == 0 {
-            let why = "must not be 0 for the In operator";
-            errors.push(FieldError::invalid(at_values.index(i), value.clone(), why));
+            let detail = "must not be 0 for the In operator";
+            errors.push(FieldError::invalid(at_values.index(i), value.clone(), detail));
         }
-        if twice.binary_search(&i).is_ok() {
+        if duplicates.binary_search(&i).is_ok() {
             errors.push(FieldError::duplicate(at_values.index(i), value.clone()));
         }
     }

@@ -26,7 +26,7 @@ pub(super) struct Job;
 
 impl Kind for Job {
     fn default(&self, object: &mut Value) {
-        label_like_template(object);
+        inherit_template_labels(object);
         let Some(spec) = object.get_mut("spec") else { return };
         if let Some(template) = spec.get_mut("template") {
             template::default(template);
@@ -47,7 +47,7 @@ impl Kind for Job {
         set_default(spec, "podReplacementPolicy", || replacement.into());
     }
 
-    fn identify(&self, object: &mut Value) {
+    fn derive_from_identity(&self, object: &mut Value) {
         if flag(object, "spec.manualSelector") {
             return;
         }
@@ -74,26 +74,26 @@ impl Kind for Job {
         }
     }
 
-    fn complete(&self, object: &mut Value) {
-        label_like_template(object);
+    fn finish_create(&self, object: &mut Value) {
+        inherit_template_labels(object);
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         generated_selector(object, errors);
-        whole_spec(at(object, "spec"), errors);
+        spec_with_selector(at(object, "spec"), errors);
         let completions = int(object, "spec.completions").filter(|count| *count > 0);
         if let ("Indexed", Some(count)) = (text(object, "spec.completionMode"), completions) {
             let (name, last) = (meta::name(object), format!("{}-{}", meta::name(object), count - 1));
             if !names::dns1123_label(&last).is_empty() {
-                let why = format!("will not able to create pod with invalid DNS label: {last}");
-                errors.push(FieldError::invalid("metadata.name", name, why));
+                let detail = format!("will not able to create pod with invalid DNS label: {last}");
+                errors.push(FieldError::invalid("metadata.name", name, detail));
             }
         }
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
         // Once more, as from kube-apiserver.
-        whole_spec(at(new, "spec"), errors);
+        spec_with_selector(at(new, "spec"), errors);
         update::validate(new, old, errors);
     }
 
@@ -132,12 +132,12 @@ impl Kind for Job {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        ValidationStep::ANEW_AND_CHANGED
+        ValidationStep::AS_CREATE_THEN_CHANGES
     }
 }
 
 /// The rules of a spec with its selector.
-fn whole_spec(spec: &Value, errors: &mut FieldErrors) {
+fn spec_with_selector(spec: &Value, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
     spec::validate(spec, &path, errors);
     let at_selector = path.child("selector");
@@ -146,24 +146,24 @@ fn whole_spec(spec: &Value, errors: &mut FieldErrors) {
     } else {
         errors.push(FieldError::required(at_selector, ""));
     }
-    selector::chooses(spec, &path, errors);
+    selector::matches_template(spec, &path, errors);
 }
 
 /// What a client should be warned of whose indexed job, with its spec at `place`, is very large.
-pub(super) fn size_warning(spec: &Value, place: &str) -> Option<String> {
+pub(super) fn size_warning(spec: &Value, path: &str) -> Option<String> {
     let above = |name: &str, limit: i64| int(spec, name).is_some_and(|count| count > limit);
     let is_huge = text(spec, "completionMode") == "Indexed"
         && above("completions", COMPLETIONS_SOFT_MAX)
         && above("parallelism", LARGE_JOB_MAX);
     is_huge.then(|| {
         format!(
-            "{place}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
+            "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
         )
     })
 }
 
 /// A job without labels has those of its template.
-fn label_like_template(object: &mut Value) {
+fn inherit_template_labels(object: &mut Value) {
     if map(object, "metadata.labels").is_some_and(|own| !own.is_empty()) {
         return;
     }
@@ -191,17 +191,18 @@ fn generated_selector(object: &Value, errors: &mut FieldErrors) {
     let expected = [(old_uid_label, uid), (old_name_label, name), (uid_label, uid), (name_label, name)];
     let labels = at(object, "spec.template.metadata.labels");
     for (label, value) in expected {
-        let (place, why) = (format!("spec.template.metadata.labels[{label}]"), format!("must be '{value}'"));
+        let (path, detail) =
+            (format!("spec.template.metadata.labels[{label}]"), format!("must be '{value}'"));
         match labels.get(label).and_then(Value::as_str) {
             Some(found) if found == value => {}
-            None => errors.push(FieldError::required(place, why)),
-            Some(_) => errors.push(FieldError::invalid(place, labels.clone(), why)),
+            None => errors.push(FieldError::required(path, detail)),
+            Some(_) => errors.push(FieldError::invalid(path, labels.clone(), detail)),
         }
     }
     let parsed = LabelSelector::from_json(selector);
     let found = |key: &str| expected.iter().find(|(label, _)| *label == key).map(|(_, value)| *value);
     if parsed.is_ok_and(|parsed| !parsed.matches_with(found)) {
-        let why = "`selector` not auto-generated";
-        errors.push(FieldError::invalid("spec.selector", selector.clone(), why));
+        let detail = "`selector` not auto-generated";
+        errors.push(FieldError::invalid("spec.selector", selector.clone(), detail));
     }
 }

@@ -32,15 +32,15 @@ pub(in crate::kinds) fn validate(spec: &Value, path: &FieldPath<'_>, errors: &mu
         check::not_negative(spec, name, path, errors);
     }
     if has(spec, "maxFailedIndexes") && !has(spec, "backoffLimitPerIndex") {
-        let why = "when maxFailedIndexes is specified";
-        errors.push(FieldError::required(path.child("backoffLimitPerIndex"), why));
+        let detail = "when maxFailedIndexes is specified";
+        errors.push(FieldError::required(path.child("backoffLimitPerIndex"), detail));
     }
     if has(spec, "managedBy") {
         let manager = text(spec, "managedBy");
-        let place = path.child("managedBy");
-        naming::domain_prefixed_path(manager, &place, errors);
+        let at_field = path.child("managedBy");
+        naming::domain_prefixed_path(manager, &at_field, errors);
         if manager.len() > MANAGER_BYTES_MAX {
-            errors.push(FieldError::too_long(place, MANAGER_BYTES_MAX));
+            errors.push(FieldError::too_long(at_field, MANAGER_BYTES_MAX));
         }
     }
     completion_mode(spec, path, errors);
@@ -48,12 +48,12 @@ pub(in crate::kinds) fn validate(spec: &Value, path: &FieldPath<'_>, errors: &mu
         failure_policy::validate(spec, &path.child("podFailurePolicy"), errors);
     }
     if has(spec, "successPolicy") {
-        let place = path.child("successPolicy");
+        let at_field = path.child("successPolicy");
         if text(spec, "completionMode") == "Indexed" {
-            success_policy::validate(spec, &place, errors);
+            success_policy::validate(spec, &at_field, errors);
         } else {
             let policy = at(spec, "successPolicy").clone();
-            errors.push(FieldError::invalid(place, policy, "requires indexed completion mode"));
+            errors.push(FieldError::invalid(at_field, policy, "requires indexed completion mode"));
         }
     }
     let known: &[&str] =
@@ -80,8 +80,8 @@ fn completion_mode(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
     if mode.is_empty() || mode == "NonIndexed" {
         for name in ["backoffLimitPerIndex", "maxFailedIndexes"] {
             if let Some(value) = int(spec, name) {
-                let why = "requires indexed completion mode";
-                errors.push(FieldError::invalid(path.child(name), value, why));
+                let detail = "requires indexed completion mode";
+                errors.push(FieldError::invalid(path.child(name), value, detail));
             }
         }
     }
@@ -92,12 +92,13 @@ fn indexed(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let failed = int(spec, "maxFailedIndexes");
     let (at_parallelism, at_failed) = (path.child("parallelism"), path.child("maxFailedIndexes"));
     if completions.is_none() {
-        let why = "when completion mode is Indexed";
-        errors.push(FieldError::required(path.child("completions"), why));
+        let detail = "when completion mode is Indexed";
+        errors.push(FieldError::required(path.child("completions"), detail));
     }
     if let Some(count) = parallelism.filter(|count| *count > PARALLELISM_MAX) {
-        let why = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
-        errors.push(FieldError::invalid(at_parallelism, count, why));
+        let detail =
+            format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
+        errors.push(FieldError::invalid(at_parallelism, count, detail));
     }
     if let (Some(failed), Some(completions)) = (failed, completions)
         && failed > completions
@@ -105,24 +106,24 @@ fn indexed(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         errors.push(FieldError::invalid(at_failed, failed, "must be less than or equal to completions"));
     }
     if let Some(failed) = failed.filter(|failed| *failed > FAILED_INDEXES_MAX) {
-        let why = format!("must be less than or equal to {FAILED_INDEXES_MAX}");
-        errors.push(FieldError::invalid(at_failed, failed, why));
+        let detail = format!("must be less than or equal to {FAILED_INDEXES_MAX}");
+        errors.push(FieldError::invalid(at_failed, failed, detail));
     }
     let is_large = completions.is_some_and(|count| count > COMPLETIONS_SOFT_MAX);
     if !is_large || !has(spec, "backoffLimitPerIndex") {
         return;
     }
     if failed.is_none() {
-        let why = format!("must be specified when completions is above {COMPLETIONS_SOFT_MAX}");
-        errors.push(FieldError::required(at_failed, why));
+        let detail = format!("must be specified when completions is above {COMPLETIONS_SOFT_MAX}");
+        errors.push(FieldError::required(at_failed, detail));
     }
-    for (value, place) in [(parallelism, at_parallelism), (failed, at_failed)] {
+    for (value, at_field) in [(parallelism, at_parallelism), (failed, at_failed)] {
         if let Some(value) = value.filter(|value| *value > LARGE_JOB_MAX) {
-            let why = format!(
+            let detail = format!(
                 "must be less than or equal to {LARGE_JOB_MAX} when completions are above {COMPLETIONS_SOFT_MAX} and \
                  used with backoff limit per index"
             );
-            errors.push(FieldError::invalid(place, value, why));
+            errors.push(FieldError::invalid(at_field, value, detail));
         }
     }
 }
@@ -134,8 +135,8 @@ fn restart_policy(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
             errors.push(FieldError::required(path, "valid values: \"OnFailure\", \"Never\""));
         }
         "OnFailure" if has(spec, "podFailurePolicy") => {
-            let why = "only \"Never\" is supported when podFailurePolicy is specified";
-            errors.push(FieldError::invalid(path, "OnFailure", why));
+            let detail = "only \"Never\" is supported when podFailurePolicy is specified";
+            errors.push(FieldError::invalid(path, "OnFailure", detail));
         }
         "OnFailure" | "Never" => {}
         other => errors.push(FieldError::not_supported(path, other, &["OnFailure", "Never"])),

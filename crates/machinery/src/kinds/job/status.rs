@@ -14,7 +14,7 @@ use crate::view::{at, flag, has, int, list, text};
 const CONDITIONS: &str = "status.conditions";
 
 /// The two states of a job that a write of the status leads from and to.
-struct Write<'a> {
+struct StatusUpdate<'a> {
     new: &'a Value,
     old: &'a Value,
     spec: &'a Value,
@@ -22,20 +22,20 @@ struct Write<'a> {
 
 /// Finds what is wrong with a new status.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
-    let write = Write { new: at(new, "status"), old: at(old, "status"), spec: at(new, "spec") };
-    numbers(&write, errors);
-    write.completion(errors);
-    write.end(errors);
-    write.indexes(errors);
-    write.last_pods(errors);
-    write.criteria(errors);
-    write.history(errors);
+    let update = StatusUpdate { new: at(new, "status"), old: at(old, "status"), spec: at(new, "spec") };
+    pod_counts(&update, errors);
+    update.validate_completion(errors);
+    update.validate_finished(errors);
+    update.validate_indexes(errors);
+    update.validate_pods(errors);
+    update.validate_success_criteria(errors);
+    update.validate_transition(errors);
 }
 
-fn numbers(write: &Write<'_>, errors: &mut FieldErrors) {
+fn pod_counts(update: &StatusUpdate<'_>, errors: &mut FieldErrors) {
     let path = FieldPath::new("status");
     counts::not_negative(
-        write.new,
+        update.new,
         &["active", "succeeded", "failed", "ready", "terminating"],
         &path,
         errors,
@@ -43,14 +43,14 @@ fn numbers(write: &Write<'_>, errors: &mut FieldErrors) {
     let at_pods = path.child("uncountedTerminatedPods");
     let mut seen: HashSet<&str> = HashSet::new();
     for kind in ["succeeded", "failed"] {
-        let uids = list(at(write.new, "uncountedTerminatedPods"), kind);
-        let place = at_pods.child(kind);
+        let uids = list(at(update.new, "uncountedTerminatedPods"), kind);
+        let at_field = at_pods.child(kind);
         for (i, uid) in uids.iter().enumerate() {
             let uid = uid.as_str().unwrap_or_default();
             if uid.is_empty() {
-                errors.push(FieldError::invalid(place.index(i), uid, "must not be empty"));
+                errors.push(FieldError::invalid(at_field.index(i), uid, "must not be empty"));
             } else if !seen.insert(uid) {
-                errors.push(FieldError::duplicate(place.index(i), uid));
+                errors.push(FieldError::duplicate(at_field.index(i), uid));
             }
         }
     }
@@ -60,187 +60,200 @@ fn is_finished(status: &Value) -> bool {
     is_true(status, "Complete") || is_true(status, "Failed")
 }
 
-impl Write<'_> {
-    fn turns(&self, condition: &str) -> bool {
+impl StatusUpdate<'_> {
+    fn condition_changed(&self, condition: &str) -> bool {
         is_true(self.new, condition) != is_true(self.old, condition)
     }
 
-    fn touches(&self, field: &str) -> bool {
+    fn field_changed(&self, field: &str) -> bool {
         at(self.new, field) != at(self.old, field)
     }
 
-    fn ends(&self) -> bool {
+    fn finished_changed(&self) -> bool {
         is_finished(self.new) != is_finished(self.old)
     }
 
     /// When the job was completed, and that it was.
-    fn completion(&self, errors: &mut FieldErrors) {
+    fn validate_completion(&self, errors: &mut FieldErrors) {
         let (complete, failed) = (is_true(self.new, "Complete"), is_true(self.new, "Failed"));
         let completed = at(self.new, "completionTime");
-        if (self.turns("Complete") || self.turns("Failed")) && complete && failed {
-            let why = "cannot set Complete=True and Failed=true conditions";
-            errors.push(FieldError::broken(CONDITIONS, why));
+        if (self.condition_changed("Complete") || self.condition_changed("Failed")) && complete && failed {
+            let detail = "cannot set Complete=True and Failed=true conditions";
+            errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
         let to_fail = is_true(self.new, "FailureTarget");
-        if (self.turns("Complete") || self.turns("FailureTarget")) && complete && to_fail {
-            let why = "cannot set Complete=True and FailureTarget=true conditions";
-            errors.push(FieldError::broken(CONDITIONS, why));
+        if (self.condition_changed("Complete") || self.condition_changed("FailureTarget"))
+            && complete
+            && to_fail
+        {
+            let detail = "cannot set Complete=True and FailureTarget=true conditions";
+            errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
-        if self.turns("Complete") || self.touches("completionTime") {
+        if self.condition_changed("Complete") || self.field_changed("completionTime") {
             if !completed.is_null() && !complete {
-                let why = "cannot set completionTime when there is no Complete=True condition";
-                errors.push(FieldError::invalid("status.completionTime", completed.clone(), why));
+                let detail = "cannot set completionTime when there is no Complete=True condition";
+                errors.push(FieldError::invalid("status.completionTime", completed.clone(), detail));
             }
             if completed.is_null() && complete {
-                let why = "completionTime is required for Complete jobs";
-                errors.push(FieldError::required("status.completionTime", why));
+                let detail = "completionTime is required for Complete jobs";
+                errors.push(FieldError::required("status.completionTime", detail));
             }
         }
-        let moment = |name: &str| time::parse(text(self.new, name));
-        if (self.touches("startTime") || self.touches("completionTime"))
-            && let (Some(start), Some(end)) = (moment("startTime"), moment("completionTime"))
+        let time_of = |name: &str| time::parse(text(self.new, name));
+        if (self.field_changed("startTime") || self.field_changed("completionTime"))
+            && let (Some(start), Some(end)) = (time_of("startTime"), time_of("completionTime"))
             && end < start
         {
-            let why = "completionTime cannot be set before startTime";
-            errors.push(FieldError::invalid("status.completionTime", completed.clone(), why));
+            let detail = "completionTime cannot be set before startTime";
+            errors.push(FieldError::invalid("status.completionTime", completed.clone(), detail));
         }
-        if (self.turns("Failed") || self.touches("failedIndexes")) && failed && !to_fail {
-            let why = "cannot set Failed=True condition without the FailureTarget=true condition";
-            errors.push(FieldError::broken(CONDITIONS, why));
+        if (self.condition_changed("Failed") || self.field_changed("failedIndexes")) && failed && !to_fail {
+            let detail = "cannot set Failed=True condition without the FailureTarget=true condition";
+            errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
         let met = is_true(self.new, "SuccessCriteriaMet");
-        if (self.turns("Complete") || self.turns("SuccessCriteriaMet")) && complete && !met {
-            let why = "cannot set Complete=True condition without the SuccessCriteriaMet=true condition";
-            errors.push(FieldError::broken(CONDITIONS, why));
+        if (self.condition_changed("Complete") || self.condition_changed("SuccessCriteriaMet"))
+            && complete
+            && !met
+        {
+            let detail = "cannot set Complete=True condition without the SuccessCriteriaMet=true condition";
+            errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
     }
 
     /// What a finished job must have, and may not have any more.
-    fn end(&self, errors: &mut FieldErrors) {
+    fn validate_finished(&self, errors: &mut FieldErrors) {
         let finished = is_finished(self.new);
         if !finished {
             return;
         }
         let active = count(self.new, "active");
-        if (self.ends() || active != count(self.old, "active")) && active > 0 {
+        if (self.finished_changed() || active != count(self.old, "active")) && active > 0 {
             errors.push(FieldError::invalid("status.active", active, "active>0 is invalid for finished job"));
         }
-        let is_nothing = flag(self.spec, "suspend") && int(self.spec, "completions") == Some(0);
-        if (self.ends() || self.touches("startTime")) && !has(self.new, "startTime") && !is_nothing {
+        let never_starts = flag(self.spec, "suspend") && int(self.spec, "completions") == Some(0);
+        if (self.finished_changed() || self.field_changed("startTime"))
+            && !has(self.new, "startTime")
+            && !never_starts
+        {
             errors.push(FieldError::required("status.startTime", "startTime is required for finished job"));
         }
         let uncounted = at(self.new, "uncountedTerminatedPods");
-        let some = ["succeeded", "failed"].iter().any(|kind| !list(uncounted, kind).is_empty());
-        if (self.ends() || self.touches("uncountedTerminatedPods")) && some {
-            let why = "uncountedTerminatedPods needs to be empty for finished job";
-            errors.push(FieldError::invalid("status.uncountedTerminatedPods", uncounted.clone(), why));
+        let has_uncounted = ["succeeded", "failed"].iter().any(|kind| !list(uncounted, kind).is_empty());
+        if (self.finished_changed() || self.field_changed("uncountedTerminatedPods")) && has_uncounted {
+            let detail = "uncountedTerminatedPods needs to be empty for finished job";
+            errors.push(FieldError::invalid("status.uncountedTerminatedPods", uncounted.clone(), detail));
         }
     }
 
-    fn indexes(&self, errors: &mut FieldErrors) {
+    fn validate_indexes(&self, errors: &mut FieldErrors) {
         let (done, failed) = (text(self.new, "completedIndexes"), text(self.new, "failedIndexes"));
         let (touches_done, touches_failed) =
-            (self.touches("completedIndexes"), self.touches("failedIndexes"));
+            (self.field_changed("completedIndexes"), self.field_changed("failedIndexes"));
         let completions = int(self.spec, "completions");
         let per_index = has(self.spec, "backoffLimitPerIndex");
         let parse = |text: &str| completions.map(|count| indexes::parse(text, count));
-        if let (true, Some(Err(why))) = (touches_done, parse(done)) {
-            let why = format!("error parsing completedIndexes: {why}");
-            errors.push(FieldError::invalid("status.completedIndexes", done, why));
+        if let (true, Some(Err(detail))) = (touches_done, parse(done)) {
+            let detail = format!("error parsing completedIndexes: {detail}");
+            errors.push(FieldError::invalid("status.completedIndexes", done, detail));
         }
         let has_failed = has(self.new, "failedIndexes");
-        if let (true, Some(Err(why))) = (touches_failed && per_index && has_failed, parse(failed)) {
-            let why = format!("error parsing failedIndexes: {why}");
-            errors.push(FieldError::invalid("status.failedIndexes", failed, why));
+        if let (true, Some(Err(detail))) = (touches_failed && per_index && has_failed, parse(failed)) {
+            let detail = format!("error parsing failedIndexes: {detail}");
+            errors.push(FieldError::invalid("status.failedIndexes", failed, detail));
         }
         if touches_done && !done.is_empty() && text(self.spec, "completionMode") != "Indexed" {
-            let why = "cannot set non-empty completedIndexes when non-indexed completion mode";
-            errors.push(FieldError::invalid("status.completedIndexes", done, why));
+            let detail = "cannot set non-empty completedIndexes when non-indexed completion mode";
+            errors.push(FieldError::invalid("status.completedIndexes", done, detail));
         }
         if touches_failed && has_failed && !per_index {
-            let why = "cannot set non-null failedIndexes when backoffLimitPerIndex is null";
-            errors.push(FieldError::invalid("status.failedIndexes", failed, why));
+            let detail = "cannot set non-null failedIndexes when backoffLimitPerIndex is null";
+            errors.push(FieldError::invalid("status.failedIndexes", failed, detail));
         }
         if (touches_done || touches_failed)
             && has_failed
             && let (Some(Ok(a)), Some(Ok(b))) = (parse(done), parse(failed))
             && let Some(index) = indexes::overlap(&a, &b)
         {
-            let why = format!("failedIndexes and completedIndexes overlap at index: {index}");
-            errors.push(FieldError::invalid("status.failedIndexes", failed, why));
+            let detail = format!("failedIndexes and completedIndexes overlap at index: {index}");
+            errors.push(FieldError::invalid("status.failedIndexes", failed, detail));
         }
     }
 
-    fn last_pods(&self, errors: &mut FieldErrors) {
+    fn validate_pods(&self, errors: &mut FieldErrors) {
         let terminating = count(self.new, "terminating");
-        if (self.ends() || self.touches("terminating")) && terminating > 0 && is_finished(self.new) {
-            let why = "terminating>0 is invalid for finished job";
-            errors.push(FieldError::invalid("status.terminating", terminating, why));
+        if (self.finished_changed() || self.field_changed("terminating"))
+            && terminating > 0
+            && is_finished(self.new)
+        {
+            let detail = "terminating>0 is invalid for finished job";
+            errors.push(FieldError::invalid("status.terminating", terminating, detail));
         }
         let ready = count(self.new, "ready");
-        if (self.touches("ready") || self.touches("active")) && ready > count(self.new, "active") {
-            let why = "cannot set more ready pods than active";
-            errors.push(FieldError::invalid("status.ready", ready, why));
+        if (self.field_changed("ready") || self.field_changed("active")) && ready > count(self.new, "active")
+        {
+            let detail = "cannot set more ready pods than active";
+            errors.push(FieldError::invalid("status.ready", ready, detail));
         }
     }
 
-    fn criteria(&self, errors: &mut FieldErrors) {
+    fn validate_success_criteria(&self, errors: &mut FieldErrors) {
         if !is_true(self.new, "SuccessCriteriaMet") {
             if has(self.spec, "successPolicy") && is_true(self.new, "Complete") {
-                let why =
+                let detail =
                     "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True";
-                errors.push(FieldError::broken(CONDITIONS, why));
+                errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
             }
             return;
         }
         for other in ["Failed", "FailureTarget"] {
             if is_true(self.new, other) {
-                let why = format!("cannot set SuccessCriteriaMet=True and {other}=true conditions");
-                errors.push(FieldError::broken(CONDITIONS, why));
+                let detail = format!("cannot set SuccessCriteriaMet=True and {other}=true conditions");
+                errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
             }
         }
     }
 
     /// What was so must stay so.
-    fn history(&self, errors: &mut FieldErrors) {
+    fn validate_transition(&self, errors: &mut FieldErrors) {
         for condition in ["Failed", "Complete", "FailureTarget"] {
             if is_true(self.old, condition) && !is_true(self.new, condition) {
-                let why = format!("cannot disable the terminal {condition}=True condition");
-                errors.push(FieldError::broken(CONDITIONS, why));
+                let detail = format!("cannot disable the terminal {condition}=True condition");
+                errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
             }
         }
         let failed = count(self.new, "failed");
         if failed < count(self.old, "failed") {
-            let why = "cannot decrease the failed counter";
-            errors.push(FieldError::invalid("status.failed", failed, why));
+            let detail = "cannot decrease the failed counter";
+            errors.push(FieldError::invalid("status.failed", failed, detail));
         }
         let succeeded = count(self.new, "succeeded");
         let elastic = text(self.spec, "completionMode") == "Indexed"
             && int(self.spec, "completions") == int(self.spec, "parallelism");
         if !elastic && succeeded < count(self.old, "succeeded") {
-            let why = "cannot decrease the succeeded counter";
-            errors.push(FieldError::invalid("status.succeeded", succeeded, why));
+            let detail = "cannot decrease the succeeded counter";
+            errors.push(FieldError::invalid("status.succeeded", succeeded, detail));
         }
         let (end, start) = (at(self.new, "completionTime"), at(self.new, "startTime"));
-        if !end.is_null() && has(self.old, "completionTime") && self.touches("completionTime") {
-            let why = "completionTime cannot be mutated";
-            errors.push(FieldError::invalid("status.completionTime", end.clone(), why));
+        if !end.is_null() && has(self.old, "completionTime") && self.field_changed("completionTime") {
+            let detail = "completionTime cannot be mutated";
+            errors.push(FieldError::invalid("status.completionTime", end.clone(), detail));
         }
         let resumes = is_true(self.old, "Suspended") && is_false(self.new, "Suspended");
         let is_running = !flag(self.spec, "suspend") && !resumes;
-        if has(self.old, "startTime") && self.touches("startTime") && is_running {
-            let why = "field is immutable for unsuspended job once set";
-            errors.push(FieldError::invalid("status.startTime", start.clone(), why));
+        if has(self.old, "startTime") && self.field_changed("startTime") && is_running {
+            let detail = "field is immutable for unsuspended job once set";
+            errors.push(FieldError::invalid("status.startTime", start.clone(), detail));
         }
         let met = is_true(self.new, "SuccessCriteriaMet");
         let was_met = is_true(self.old, "SuccessCriteriaMet");
         if was_met && !met {
-            let why = "cannot disable the SuccessCriteriaMet=True condition";
-            errors.push(FieldError::broken(CONDITIONS, why));
+            let detail = "cannot disable the SuccessCriteriaMet=True condition";
+            errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
         if met && !was_met && is_true(self.old, "Complete") {
-            let why = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions";
-            errors.push(FieldError::broken(CONDITIONS, why));
+            let detail = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions";
+            errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
     }
 }

@@ -17,8 +17,8 @@ pub(super) fn validate(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
     let rules = list(spec, "successPolicy.rules");
     let at_rules = path.child("rules");
     if rules.is_empty() {
-        let why = "at least one rules must be specified when the successPolicy is specified";
-        errors.push(FieldError::required(at_rules, why));
+        let detail = "at least one rules must be specified when the successPolicy is specified";
+        errors.push(FieldError::required(at_rules, detail));
     }
     if rules.len() > RULES_MAX {
         errors.push(FieldError::too_many(at_rules, rules.len(), RULES_MAX));
@@ -32,36 +32,36 @@ pub(super) fn validate(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
 fn rule(rule: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (count, listed) = (int(rule, "succeededCount"), has(rule, "succeededIndexes"));
     if count.is_none() && !listed {
-        let why = "at least one of succeededCount or succeededIndexes must be specified";
-        errors.push(FieldError::required(path, why));
+        let detail = "at least one of succeededCount or succeededIndexes must be specified";
+        errors.push(FieldError::required(path, detail));
     }
     let mut total = 0;
     if listed {
-        let (indexes, place) = (text(rule, "succeededIndexes"), path.child("succeededIndexes"));
+        let (indexes, at_field) = (text(rule, "succeededIndexes"), path.child("succeededIndexes"));
         if indexes.len() > INDEXES_BYTES_MAX {
-            errors.push(FieldError::too_long(place, INDEXES_BYTES_MAX));
+            errors.push(FieldError::too_long(at_field, INDEXES_BYTES_MAX));
         } else {
             match indexes::parse(indexes, completions) {
                 Ok(intervals) => total = indexes::count(&intervals),
-                Err(why) => {
-                    let why = format!("error parsing succeededIndexes: {why}");
-                    errors.push(FieldError::invalid(place, indexes, why));
+                Err(detail) => {
+                    let detail = format!("error parsing succeededIndexes: {detail}");
+                    errors.push(FieldError::invalid(at_field, indexes, detail));
                 }
             }
         }
     }
     let Some(count) = count else { return };
-    let place = path.child("succeededCount");
+    let at_field = path.child("succeededCount");
     check::not_negative(rule, "succeededCount", path, errors);
     if count > completions {
-        let why =
+        let detail =
             format!("must be less than or equal to {completions} (the number of specified completions)");
-        errors.push(FieldError::invalid(place, count, why));
+        errors.push(FieldError::invalid(at_field, count, detail));
     }
     if listed && count > total {
-        let why = format!(
+        let detail = format!(
             "must be less than or equal to {total} (the number of indexes in the specified succeededIndexes field)"
         );
-        errors.push(FieldError::invalid(place, count, why));
+        errors.push(FieldError::invalid(at_field, count, detail));
     }
 }

@@ -11,9 +11,9 @@ use crate::view::{at, flag, has, int, list_mut, text};
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     completions(new, old, errors);
     check::immutable(new, old, "spec.selector", errors);
-    if is_open(old) {
+    if is_template_mutable(old) {
         let (pod, before) = (at(new, "spec.template.spec"), at(old, "spec.template.spec"));
-        if pod != before && settled(pod) != settled(before) {
+        if pod != before && immutable_part(pod) != immutable_part(before) {
             errors.push(FieldError::invalid("spec.template.spec", pod.clone(), check::IMMUTABLE));
         }
     } else {
@@ -26,7 +26,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
 
 /// Whether the resources of a job's pods, and where they run, may still be chosen: while it is
 /// suspended and has none.
-fn is_open(job: &Value) -> bool {
+fn is_template_mutable(job: &Value) -> bool {
     let status = at(job, "status");
     flag(job, "spec.suspend")
         && (!has(status, "startTime") || is_true(status, "Suspended"))
@@ -34,7 +34,7 @@ fn is_open(job: &Value) -> bool {
 }
 
 /// What of a pod's spec is settled even then.
-fn settled(pod: &Value) -> Value {
+fn immutable_part(pod: &Value) -> Value {
     let mut pod = pod.clone();
     for kind in ["containers", "initContainers"] {
         for container in list_mut(&mut pod, kind).iter_mut().filter_map(Value::as_object_mut) {
@@ -63,8 +63,8 @@ fn completions(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let (now, before) = (int(new, "spec.completions"), int(old, "spec.completions"));
     let (Some(count), Some(before)) = (now, before) else { return };
     if count != before && now != int(new, "spec.parallelism") {
-        let why = "can only be modified in tandem with spec.parallelism";
-        errors.push(FieldError::invalid("spec.completions", count, why));
+        let detail = "can only be modified in tandem with spec.parallelism";
+        errors.push(FieldError::invalid("spec.completions", count, detail));
     }
 }
 
@@ -93,11 +93,11 @@ mod tests {
         again["conditions"] = json!([{"type": "Suspended", "status": "True"}]);
         let mut ending = again.clone();
         ending["active"] = json!(1);
-        let (place, resources) = (
+        let (at_field, resources) = (
             json!({"nodeSelector": {"a": "b"}, "affinity": {"nodeAffinity": {}}}),
             json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]}),
         );
-        for change in [place, resources] {
+        for change in [at_field, resources] {
             for (suspend, status, expected) in [
                 (true, &json!({}), &[][..]),
                 (true, &again, &[]),

@@ -58,7 +58,7 @@ const CSI_SECRETS: [&str; 4] = [
 ];
 
 /// Whether the volume can be mounted with options.
-pub(super) fn take_mount_options(spec: &Value) -> bool {
+pub(super) fn supports_mount_options(spec: &Value) -> bool {
     WITH_OPTIONS.iter().any(|kind| has(spec, kind))
 }
 
@@ -83,15 +83,15 @@ pub(super) fn validate(object: &Value, path: &FieldPath<'_>, errors: &mut FieldE
         count += 1;
         // One is told under another name and one is missed, as by kube-apiserver.
         if count > 1 && kind != "flexVolume" {
-            let place = path.child(if kind == "cephfs" { "cephFS" } else { kind });
-            errors.push(FieldError::forbidden(place, "may not specify more than 1 volume type"));
+            let at_field = path.child(if kind == "cephfs" { "cephFS" } else { kind });
+            errors.push(FieldError::forbidden(at_field, "may not specify more than 1 volume type"));
             continue;
         }
-        pod::source(kind, spec, path, errors);
-        own(kind, at(spec, kind), meta::name(object), &path.child(kind), errors);
+        pod::volume_source(kind, spec, path, errors);
+        persistent_source(kind, at(spec, kind), meta::name(object), &path.child(kind), errors);
         if kind == "local" && !has(spec, "nodeAffinity") {
-            let why = "Local volume requires node affinity";
-            errors.push(FieldError::required(path.child("nodeAffinity"), why));
+            let detail = "Local volume requires node affinity";
+            errors.push(FieldError::required(path.child("nodeAffinity"), detail));
         }
     }
     if count == 0 {
@@ -100,7 +100,13 @@ pub(super) fn validate(object: &Value, path: &FieldPath<'_>, errors: &mut FieldE
 }
 
 /// The rules that volumes of pods do not have.
-fn own(kind: &str, source: &Value, volume: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn persistent_source(
+    kind: &str,
+    source: &Value,
+    volume: &str,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     match kind {
         "csi" => {
             check::required(source, "volumeHandle", path, errors);
@@ -115,12 +121,13 @@ fn own(kind: &str, source: &Value, volume: &str, path: &FieldPath<'_>, errors: &
             check::required(source, "secretNamespace", path, errors);
         }
         "glusterfs" if has(source, "endpointsNamespace") => {
-            let (namespace, place) = (text(source, "endpointsNamespace"), path.child("endpointsNamespace"));
+            let (namespace, at_field) =
+                (text(source, "endpointsNamespace"), path.child("endpointsNamespace"));
             if namespace.is_empty() {
-                let why = "if the endpointnamespace is set, it must be a valid namespace name";
-                errors.push(FieldError::invalid(place, "", why));
+                let detail = "if the endpointnamespace is set, it must be a valid namespace name";
+                errors.push(FieldError::invalid(at_field, "", detail));
             } else {
-                check::all(namespace, names::dns1123_label(namespace), &place, errors);
+                check::report_invalid(namespace, names::dns1123_label(namespace), &at_field, errors);
             }
         }
         "iscsi" => {
@@ -140,11 +147,11 @@ fn own(kind: &str, source: &Value, volume: &str, path: &FieldPath<'_>, errors: &
 fn secret(secret: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let name = check::required(secret, "name", path, errors);
     if !name.is_empty() {
-        check::all(name, names::dns1123_subdomain(name), &path.child("name"), errors);
+        check::report_invalid(name, names::dns1123_subdomain(name), &path.child("name"), errors);
     }
     let namespace = check::required(secret, "namespace", path, errors);
     if !namespace.is_empty() {
-        check::all(namespace, names::dns1123_label(namespace), &path.child("namespace"), errors);
+        check::report_invalid(namespace, names::dns1123_label(namespace), &path.child("namespace"), errors);
     }
 }
 
@@ -153,7 +160,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn told(spec: Value) -> Vec<String> {
+    fn errors_of(spec: Value) -> Vec<String> {
         let mut errors = FieldErrors::new();
         validate(&json!({ "spec": spec }), &FieldPath::new("spec"), &mut errors);
         errors.into_iter().map(|e| e.path).collect()
@@ -195,7 +202,7 @@ mod tests {
             ),
         ];
         for (spec, expected) in rows {
-            assert_eq!(told(spec.clone()), expected, "{spec}");
+            assert_eq!(errors_of(spec.clone()), expected, "{spec}");
         }
     }
 

@@ -20,7 +20,7 @@ const EXIT_CODES_MAX: usize = 255;
 const NOT_PLAIN_INIT: &str = "may not be set for init containers without restartPolicy=Always";
 const NOT_EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
 /// What an ephemeral container may not have, in the order in which it is told.
-const EPHEMERAL_LACKS: [&str; 9] = [
+const EPHEMERAL_FORBIDDEN: [&str; 9] = [
     "ports",
     "resources",
     "resizePolicy",
@@ -34,7 +34,7 @@ const EPHEMERAL_LACKS: [&str; 9] = [
 
 /// What the rules of a container look at in its pod.
 #[derive(Clone, Copy)]
-pub(super) struct Scope<'a> {
+pub(super) struct PodContext<'a> {
     /// The pod's spec.
     pub(super) spec: &'a Value,
     /// Its volumes that are fine, by name.
@@ -44,14 +44,14 @@ pub(super) struct Scope<'a> {
 }
 
 /// Finds what is wrong with the containers of all three lists.
-pub(super) fn validate(scope: Scope<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    regular(scope, &path.child("containers"), errors);
-    init(scope, &path.child("initContainers"), errors);
-    ephemeral(scope, &path.child("ephemeralContainers"), errors);
+pub(super) fn validate(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    regular(pod, &path.child("containers"), errors);
+    init(pod, &path.child("initContainers"), errors);
+    ephemeral(pod, &path.child("ephemeralContainers"), errors);
 }
 
-fn regular(scope: Scope<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let containers = list(scope.spec, "containers");
+fn regular(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let containers = list(pod.spec, "containers");
     if containers.is_empty() {
         errors.push(FieldError::required(path, ""));
         return;
@@ -59,31 +59,31 @@ fn regular(scope: Scope<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut names: HashSet<&str> = HashSet::new();
     for (i, container) in containers.iter().enumerate() {
         let item = path.index(i);
-        common(container, scope, &item, errors);
-        unique(container, &mut names, &item, errors);
-        handlers::validate(container, scope.spec, &item, errors);
-        restarts(container, &item, errors);
+        common(container, pod, &item, errors);
+        unique_name(container, &mut names, &item, errors);
+        handlers::validate(container, pod.spec, &item, errors);
+        restart_policy(container, &item, errors);
     }
     host_ports(containers, path, errors);
 }
 
-fn init(scope: Scope<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let containers = list(scope.spec, "initContainers");
+fn init(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let containers = list(pod.spec, "initContainers");
     if containers.is_empty() {
         return;
     }
-    let mut names = names_of(scope.spec, "containers");
+    let mut names = names_of(pod.spec, "containers");
     for (i, container) in containers.iter().enumerate() {
         let item = path.index(i);
-        common(container, scope, &item, errors);
-        restarts(container, &item, errors);
-        unique(container, &mut names, &item, errors);
+        common(container, pod, &item, errors);
+        restart_policy(container, &item, errors);
+        unique_name(container, &mut names, &item, errors);
         // Init containers run one by one, so each has the ports for itself. Their place is not
         // told, as by kube-apiserver.
         host_ports(std::slice::from_ref(container), path, errors);
         // A sidecar is an init container that is restarted always: it may have what others may not.
         if text(container, "restartPolicy") == "Always" {
-            handlers::validate(container, scope.spec, &item, errors);
+            handlers::validate(container, pod.spec, &item, errors);
             continue;
         }
         for name in ["lifecycle"].into_iter().chain(PROBES) {
@@ -93,40 +93,40 @@ fn init(scope: Scope<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         }
         let policies = item.child("resizePolicy");
         for (j, policy) in list(container, "resizePolicy").iter().enumerate() {
-            let (restart, place) = (text(policy, "restartPolicy"), policies.index(j));
+            let (restart, at_field) = (text(policy, "restartPolicy"), policies.index(j));
             if restart == "RestartContainer" {
-                let why = "must not be set to 'RestartContainer' for non-sidecar initContainers";
-                errors.push(FieldError::invalid(place.child("restartPolicy"), restart, why));
+                let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+                errors.push(FieldError::invalid(at_field.child("restartPolicy"), restart, detail));
             }
         }
     }
 }
 
-fn ephemeral(scope: Scope<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let containers = list(scope.spec, "ephemeralContainers");
+fn ephemeral(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let containers = list(pod.spec, "ephemeralContainers");
     if containers.is_empty() {
         return;
     }
-    let mut others = names_of(scope.spec, "containers");
-    others.extend(names_of(scope.spec, "initContainers"));
+    let mut others = names_of(pod.spec, "containers");
+    others.extend(names_of(pod.spec, "initContainers"));
     let mut names = others.clone();
     for (i, container) in containers.iter().enumerate() {
         let item = path.index(i);
-        common(container, scope, &item, errors);
+        common(container, pod, &item, errors);
         trimmed_image(container, &item, errors);
-        unique(container, &mut names, &item, errors);
+        unique_name(container, &mut names, &item, errors);
         let target = text(container, "targetContainerName");
         if !target.is_empty() && !others.contains(&target) {
             errors.push(FieldError::not_found(item.child("targetContainerName"), target));
         }
-        for name in EPHEMERAL_LACKS.into_iter().filter(|name| is_given(container, name)) {
+        for name in EPHEMERAL_FORBIDDEN.into_iter().filter(|name| is_set(container, name)) {
             errors.push(FieldError::forbidden(item.child(name), NOT_EPHEMERAL));
         }
-        mounts::forbid_parts(container, &item, NOT_EPHEMERAL, errors);
+        mounts::forbid_sub_paths(container, &item, NOT_EPHEMERAL, errors);
     }
 }
 
-fn is_given(container: &Value, name: &str) -> bool {
+fn is_set(container: &Value, name: &str) -> bool {
     match at(container, name) {
         Value::Null => false,
         Value::Array(items) => !items.is_empty(),
@@ -137,11 +137,11 @@ fn is_given(container: &Value, name: &str) -> bool {
 }
 
 /// Shows each container and where it is: first those that begin the pod, then the others.
-pub(super) fn each(spec: &Value, path: &FieldPath<'_>, see: &mut dyn FnMut(&Value, &FieldPath<'_>)) {
+pub(super) fn for_each(spec: &Value, path: &FieldPath<'_>, visit: &mut dyn FnMut(&Value, &FieldPath<'_>)) {
     for kind in present_fields(spec, &["initContainers", "containers", "ephemeralContainers"]) {
         let lists = path.child(kind);
         for (i, container) in list(spec, kind).iter().enumerate() {
-            see(container, &lists.index(i));
+            visit(container, &lists.index(i));
         }
     }
 }
@@ -152,7 +152,7 @@ pub(super) fn names_of<'a>(spec: &'a Value, kind: &str) -> HashSet<&'a str> {
 }
 
 /// A name may be there once among those seen.
-fn unique<'a>(
+fn unique_name<'a>(
     container: &'a Value,
     names: &mut HashSet<&'a str>,
     path: &FieldPath<'_>,
@@ -166,35 +166,35 @@ fn unique<'a>(
     }
 }
 
-fn common(container: &Value, scope: Scope<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn common(container: &Value, pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let name = check::required(container, "name", path, errors);
     if !name.is_empty() {
-        check::all(name, names::dns1123_label(name), &path.child("name"), errors);
+        check::report_invalid(name, names::dns1123_label(name), &path.child("name"), errors);
     }
     check::required(container, "image", path, errors);
     let known = ["File", "FallbackToLogsOnError"];
-    check::enumerated(container, "terminationMessagePolicy", &known, path, errors);
+    check::required_one_of(container, "terminationMessagePolicy", &known, path, errors);
     ports(container, path, errors);
     env::validate(container, path, errors);
-    mounts::validate(container, scope.volumes, path, errors);
-    check::enumerated(container, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], path, errors);
-    resources::container(at(container, "resources"), scope.claims, &path.child("resources"), errors);
-    resources::resize_policy(container, scope.spec, path, errors);
+    mounts::validate(container, pod.volumes, path, errors);
+    check::required_one_of(container, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], path, errors);
+    resources::container(at(container, "resources"), pod.claims, &path.child("resources"), errors);
+    resources::resize_policy(container, pod.spec, path, errors);
     let context = at(container, "securityContext");
-    security::container(context, scope.spec, &path.child("securityContext"), errors);
+    security::container(context, pod.spec, &path.child("securityContext"), errors);
 }
 
 /// An image of a pod has no space around it; templates may, since they always could.
 pub(super) fn trimmed_image(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let image = text(container, "image");
     if image.trim() != image {
-        let why = "must not have leading or trailing whitespace";
-        errors.push(FieldError::invalid(path.child("image"), image, why));
+        let detail = "must not have leading or trailing whitespace";
+        errors.push(FieldError::invalid(path.child("image"), image, detail));
     }
 }
 
 /// When the container itself is restarted, whatever the pod says.
-fn restarts(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn restart_policy(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let rules = list(container, "restartPolicyRules");
     if has(container, "restartPolicy") {
         let policy = text(container, "restartPolicy");
@@ -202,8 +202,8 @@ fn restarts(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             errors.push(FieldError::not_supported(path.child("restartPolicy"), policy, &POLICIES));
         }
     } else if !rules.is_empty() {
-        let why = "must specify restartPolicy when restart rules are used";
-        errors.push(FieldError::required(path.child("restartPolicy"), why));
+        let detail = "must specify restartPolicy when restart rules are used";
+        errors.push(FieldError::required(path.child("restartPolicy"), detail));
     }
     let path = path.child("restartPolicyRules");
     if rules.len() > RULES_MAX {
@@ -239,7 +239,7 @@ fn ports(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if !name.is_empty() {
             let messages = names::port_name(name);
             if !messages.is_empty() {
-                check::all(name, messages, &item.child("name"), errors);
+                check::report_invalid(name, messages, &item.child("name"), errors);
             } else if seen.contains(&name) {
                 errors.push(FieldError::duplicate(item.child("name"), name));
             } else {
@@ -253,7 +253,7 @@ fn ports(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if let Some(number) = int(port, "hostPort").filter(|n| *n != 0) {
             check::port(number, &item.child("hostPort"), errors);
         }
-        check::enumerated(port, "protocol", &["SCTP", "TCP", "UDP"], &item, errors);
+        check::required_one_of(port, "protocol", &["SCTP", "TCP", "UDP"], &item, errors);
     }
 }
 
@@ -286,11 +286,11 @@ pub(super) fn host_network(spec: &Value, in_pod: bool, path: &FieldPath<'_>, err
         let item = path.index(i);
         let ports = item.child("ports");
         for (j, port) in list(container, "ports").iter().enumerate() {
-            let outer = int(port, "hostPort").unwrap_or_default();
-            let inner = int(port, "containerPort").unwrap_or_default();
-            if (in_pod || outer != 0) && outer != inner {
-                let why = "must match `containerPort` when `hostNetwork` is true";
-                errors.push(FieldError::invalid(ports.index(j).child("hostPort"), outer, why));
+            let host_port = int(port, "hostPort").unwrap_or_default();
+            let container_port = int(port, "containerPort").unwrap_or_default();
+            if (in_pod || host_port != 0) && host_port != container_port {
+                let detail = "must match `containerPort` when `hostNetwork` is true";
+                errors.push(FieldError::invalid(ports.index(j).child("hostPort"), host_port, detail));
             }
         }
     }

@@ -79,13 +79,13 @@ pub(super) fn default_pod_spec(spec: &mut Value) {
 /// A pod's addresses have a list and a first one that is also told alone; the latter decides.
 pub(super) fn default_status(status: &mut Value) {
     let first = text(list(status, "podIPs").first().unwrap_or(&Value::Null), "ip").to_owned();
-    let alone = text(status, "podIP").to_owned();
+    let pod_ip = text(status, "podIP").to_owned();
     let Some(status) = status.as_object_mut() else { return };
     // Of a feature that is turned off.
     status.remove("nodeAllocatableResourceClaimStatuses");
-    if !alone.is_empty() && alone != first {
-        status.insert("podIPs".to_owned(), json!([{ "ip": alone }]));
-    } else if alone.is_empty() && !first.is_empty() {
+    if !pod_ip.is_empty() && pod_ip != first {
+        status.insert("podIPs".to_owned(), json!([{ "ip": pod_ip }]));
+    } else if pod_ip.is_empty() && !first.is_empty() {
         status.insert("podIP".to_owned(), first.into());
     }
 }

@@ -24,8 +24,8 @@ pub(super) fn validate(kind: &str, source: &Value, path: &FieldPath<'_>, errors:
         "gcePersistentDisk" | "awsElasticBlockStore" => {
             let partition = int(source, "partition").unwrap_or_default();
             if !(0..=UNIT_MAX).contains(&partition) {
-                let why = format!("must be between 1 and {UNIT_MAX}, inclusive");
-                errors.push(FieldError::invalid(path.child("partition"), partition, why));
+                let detail = format!("must be between 1 and {UNIT_MAX}, inclusive");
+                errors.push(FieldError::invalid(path.child("partition"), partition, detail));
             }
         }
         "azureDisk" => azure_disk(source, path, errors),
@@ -58,15 +58,15 @@ fn azure_disk(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 fn fibre_channel(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (targets, ids) = (list(source, "targetWWNs"), list(source, "wwids"));
-    let place = path.child("targetWWNs");
+    let at_field = path.child("targetWWNs");
     match (targets.is_empty(), ids.is_empty()) {
         (true, true) => {
-            let why = "must specify either targetWWNs or wwids, but not both";
-            errors.push(FieldError::required(place, why));
+            let detail = "must specify either targetWWNs or wwids, but not both";
+            errors.push(FieldError::required(at_field, detail));
         }
         (false, false) => {
-            let why = "targetWWNs and wwids can not be specified simultaneously";
-            errors.push(FieldError::invalid(place, targets, why));
+            let detail = "targetWWNs and wwids can not be specified simultaneously";
+            errors.push(FieldError::invalid(at_field, targets, detail));
         }
         _ => {}
     }
@@ -75,16 +75,16 @@ fn fibre_channel(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
     }
     match int(source, "lun") {
         None => {
-            let why = "lun is required if targetWWNs is specified";
-            errors.push(FieldError::required(path.child("lun"), why));
+            let detail = "lun is required if targetWWNs is specified";
+            errors.push(FieldError::required(path.child("lun"), detail));
         }
-        Some(unit) => self::unit(unit, path, errors),
+        Some(unit) => self::lun(unit, path, errors),
     }
 }
 
-fn unit(unit: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    for why in names::in_range(unit, 0, UNIT_MAX) {
-        errors.push(FieldError::invalid(path.child("lun"), unit, why));
+fn lun(unit: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    for detail in names::in_range(unit, 0, UNIT_MAX) {
+        errors.push(FieldError::invalid(path.child("lun"), unit, detail));
     }
 }
 
@@ -94,8 +94,8 @@ fn flex(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let domain = key.split_once('/').map_or(key.as_str(), |(domain, _)| domain);
         let domain = format!(".{}", domain.to_lowercase());
         if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
-            let why = "kubernetes.io and k8s.io namespaces are reserved";
-            errors.push(FieldError::invalid(options.key(key), key.as_str(), why));
+            let detail = "kubernetes.io and k8s.io namespaces are reserved";
+            errors.push(FieldError::invalid(options.key(key), key.as_str(), detail));
         }
     }
 }
@@ -107,8 +107,8 @@ fn flocker(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             errors.push(FieldError::required(path, "one of datasetName and datasetUUID is required"));
         }
         (false, false) => {
-            let why = "datasetName and datasetUUID can not be specified simultaneously";
-            errors.push(FieldError::invalid(path, "resource", why));
+            let detail = "datasetName and datasetUUID can not be specified simultaneously";
+            errors.push(FieldError::invalid(path, "resource", detail));
         }
         _ => {}
     }
@@ -123,7 +123,7 @@ fn iscsi(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !target.is_empty() && !is_iscsi_name(target) {
         errors.push(FieldError::invalid(path.child("iqn"), target, "must be valid format"));
     }
-    unit(int(source, "lun").unwrap_or_default(), path, errors);
+    lun(int(source, "lun").unwrap_or_default(), path, errors);
     let authenticates = flag(source, "chapAuthDiscovery") || flag(source, "chapAuthSession");
     if authenticates && !has(source, "secretRef") {
         errors.push(FieldError::required(path.child("secretRef"), ""));
@@ -173,10 +173,10 @@ fn quobyte(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if registry.is_empty() {
         errors.push(FieldError::required(path.child("registry"), PAIRS));
     } else if text(source, "tenant").len() > TENANT_BYTES_MAX {
-        let why = "must be a UUID and may not exceed a length of 64 characters";
-        errors.push(FieldError::required(path.child("tenant"), why));
+        let detail = "must be a UUID and may not exceed a length of 64 characters";
+        errors.push(FieldError::required(path.child("tenant"), detail));
     } else {
-        for _ in registry.split(',').filter(|pair| !is_pair(pair)).take(check::WHOLE_TOLD_MAX) {
+        for _ in registry.split(',').filter(|pair| !is_pair(pair)).take(check::LARGE_ERRORS_MAX) {
             errors.push(FieldError::invalid(path.child("registry"), registry, PAIRS));
         }
     }
@@ -188,7 +188,7 @@ fn storage_os(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["volumeName", "volumeNamespace"] {
         let value = text(source, name);
         if !value.is_empty() {
-            check::all(value, names::dns1123_label(value), &path.child(name), errors);
+            check::report_invalid(value, names::dns1123_label(value), &path.child(name), errors);
         }
     }
     if has(source, "secretRef") {

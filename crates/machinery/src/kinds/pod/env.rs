@@ -50,36 +50,36 @@ pub(super) fn validate(container: &Value, path: &FieldPath<'_>, errors: &mut Fie
         let item = at_env.index(i);
         let name = check::required(variable, "name", &item, errors);
         if !name.is_empty() {
-            check::all(name, names::env_var_name(name), &item.child("name"), errors);
+            check::report_invalid(name, names::env_var_name(name), &item.child("name"), errors);
         }
         if has(variable, "valueFrom") {
             value_from(variable, &item.child("valueFrom"), errors);
         }
     }
-    from(container, &path.child("envFrom"), errors);
+    env_from(container, &path.child("envFrom"), errors);
 }
 
-fn from(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn env_from(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, source) in list(container, "envFrom").iter().enumerate() {
         let item = path.index(i);
         let prefix = text(source, "prefix");
         if !prefix.is_empty() {
-            check::all(prefix, names::env_var_name(prefix), &item.child("prefix"), errors);
+            check::report_invalid(prefix, names::env_var_name(prefix), &item.child("prefix"), errors);
         }
         let given = present_fields(source, &["configMapRef", "secretRef"]);
         for kind in &given {
-            let place = item.child(kind);
-            let name = check::required(at(source, kind), "name", &place, errors);
+            let at_field = item.child(kind);
+            let name = check::required(at(source, kind), "name", &at_field, errors);
             if !name.is_empty() {
-                check::all(name, names::dns1123_subdomain(name), &place.child("name"), errors);
+                check::report_invalid(name, names::dns1123_subdomain(name), &at_field.child("name"), errors);
             }
         }
-        let why = match given.len() {
+        let detail = match given.len() {
             0 => "must specify one of: `configMapRef` or `secretRef`",
             1 => continue,
             _ => ONE_SOURCE,
         };
-        errors.push(FieldError::invalid(path, "", why));
+        errors.push(FieldError::invalid(path, "", detail));
     }
 }
 
@@ -87,15 +87,15 @@ fn value_from(variable: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     let source = at(variable, "valueFrom");
     let given = present_fields(source, &SOURCES);
     for kind in &given {
-        let (reference, place) = (at(source, kind), path.child(kind));
+        let (reference, at_field) = (at(source, kind), path.child(kind));
         match *kind {
-            "fieldRef" => field_reference(reference, &FIELDS, &place, errors),
-            "resourceFieldRef" => resource_reference(reference, false, &place, errors),
-            "fileKeyRef" => file_reference(reference, &place, errors),
-            _ => key_reference(reference, &place, errors),
+            "fieldRef" => field_reference(reference, &FIELDS, &at_field, errors),
+            "resourceFieldRef" => resource_reference(reference, false, &at_field, errors),
+            "fileKeyRef" => file_reference(reference, &at_field, errors),
+            _ => key_reference(reference, &at_field, errors),
         }
     }
-    let why = match given.len() {
+    let detail = match given.len() {
         0 => {
             "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
         }
@@ -103,16 +103,16 @@ fn value_from(variable: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
         1 => return,
         _ => ONE_SOURCE,
     };
-    errors.push(FieldError::invalid(path, "", why));
+    errors.push(FieldError::invalid(path, "", detail));
 }
 
 /// A key of a ConfigMap or Secret.
 fn key_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let name = text(reference, "name");
-    check::all(name, names::dns1123_subdomain(name), &path.child("name"), errors);
+    check::report_invalid(name, names::dns1123_subdomain(name), &path.child("name"), errors);
     let key = check::required(reference, "key", path, errors);
     if !key.is_empty() {
-        check::all(key, names::config_map_key(key), &path.child("key"), errors);
+        check::report_invalid(key, names::config_map_key(key), &path.child("key"), errors);
     }
 }
 
@@ -120,11 +120,11 @@ fn key_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErro
 fn file_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let key = check::required(reference, "key", path, errors);
     if !key.is_empty() {
-        check::all(key, names::env_var_name(key), &path.child("key"), errors);
+        check::report_invalid(key, names::env_var_name(key), &path.child("key"), errors);
     }
     let volume = check::required(reference, "volumeName", path, errors);
     if !volume.is_empty() {
-        check::all(volume, names::dns1123_label(volume), &path.child("volumeName"), errors);
+        check::report_invalid(volume, names::dns1123_label(volume), &path.child("volumeName"), errors);
     }
     let file = check::required(reference, "path", path, errors);
     check::no_backsteps(file, &path.child("path"), errors);
@@ -136,7 +136,7 @@ pub(super) fn file_volumes(spec: &Value, path: &FieldPath<'_>, errors: &mut Fiel
         let named = list(spec, "volumes").iter().map(|volume| (text(volume, "name"), volume));
         named.collect::<HashMap<_, _>>()
     });
-    containers::each(spec, path, &mut |container, path| {
+    containers::for_each(spec, path, &mut |container, path| {
         let at_env = path.child("env");
         for (i, variable) in list(container, "env").iter().enumerate() {
             let reference = at(variable, "valueFrom.fileKeyRef");
@@ -145,13 +145,13 @@ pub(super) fn file_volumes(spec: &Value, path: &FieldPath<'_>, errors: &mut Fiel
             }
             let (name, item) = (text(reference, "volumeName"), at_env.index(i));
             let source = item.child("valueFrom");
-            let place = source.child("fileKeyRef");
+            let at_field = source.child("fileKeyRef");
             match volumes.get(name) {
-                None => errors.push(FieldError::not_found(place.child("volumeName"), name)),
+                None => errors.push(FieldError::not_found(at_field.child("volumeName"), name)),
                 Some(volume) if has(volume, "emptyDir") => {}
                 Some(_) => {
-                    let why = "referenced volume must be of type emptyDir";
-                    errors.push(FieldError::invalid(place.child("volumeName"), name, why));
+                    let detail = "referenced volume must be of type emptyDir";
+                    errors.push(FieldError::invalid(at_field.child("volumeName"), name, detail));
                 }
             }
         }
@@ -173,9 +173,9 @@ pub(super) fn field_reference(
     if field.is_empty() {
         return;
     }
-    let mut unknown = |why: String| {
-        let why = format!("error converting fieldPath: {why}");
-        errors.push(FieldError::invalid(path.child("fieldPath"), field, why));
+    let mut unknown = |detail: String| {
+        let detail = format!("error converting fieldPath: {detail}");
+        errors.push(FieldError::invalid(path.child("fieldPath"), field, detail));
     };
     if version != "v1" {
         return unknown(format!("unsupported pod version: {version}"));
@@ -186,7 +186,7 @@ pub(super) fn field_reference(
             "metadata.labels" => names::qualified_name(key),
             _ => return unknown(format!("field label does not support subscript: {field}")),
         };
-        return check::all(key, messages, path, errors);
+        return check::report_invalid(key, messages, path, errors);
     }
     // The old name of a pod's node.
     let field = if field == "spec.host" { "spec.nodeName" } else { field };
@@ -231,7 +231,7 @@ fn divisor(reference: &Value, resource: &str, path: &FieldPath<'_>, errors: &mut
     }
     let shown = divisor.to_string();
     let bytes = "1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei are supported with the";
-    let why = match resource.split_once('.').map_or("", |(_, name)| name) {
+    let detail = match resource.split_once('.').map_or("", |(_, name)| name) {
         "cpu" if !matches!(shown.as_str(), "1" | "1m") => {
             "only divisor's values 1m and 1 are supported with the cpu resource".to_owned()
         }
@@ -246,5 +246,5 @@ fn divisor(reference: &Value, resource: &str, path: &FieldPath<'_>, errors: &mut
         }
         _ => return,
     };
-    errors.push(FieldError::invalid(path.child("divisor"), resource, why));
+    errors.push(FieldError::invalid(path.child("divisor"), resource, detail));
 }

@@ -56,11 +56,11 @@ fn handler(handler: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut Fie
     let mut count = 0;
     for kind in HANDLERS.into_iter().filter(|kind| has(handler, kind)) {
         count += 1;
-        let place = path.child(kind);
+        let at_field = path.child(kind);
         if count > 1 {
-            errors.push(FieldError::forbidden(place, "may not specify more than 1 handler type"));
+            errors.push(FieldError::forbidden(at_field, "may not specify more than 1 handler type"));
         } else {
-            action(kind, at(handler, kind), spec, &place, errors);
+            action(kind, at(handler, kind), spec, &at_field, errors);
         }
     }
     if count == 0 {
@@ -78,10 +78,15 @@ fn action(kind: &str, action: &Value, spec: &Value, path: &FieldPath<'_>, errors
         "httpGet" => {
             check::required(action, "path", path, errors);
             check::port_or_name(at(action, "port"), &path.child("port"), errors);
-            check::enumerated(action, "scheme", &["HTTP", "HTTPS"], path, errors);
+            check::required_one_of(action, "scheme", &["HTTP", "HTTPS"], path, errors);
             for header in list(action, "httpHeaders") {
                 let name = text(header, "name");
-                check::all(name, names::http_header_name(name), &path.child("httpHeaders"), errors);
+                check::report_invalid(
+                    name,
+                    names::http_header_name(name),
+                    &path.child("httpHeaders"),
+                    errors,
+                );
             }
         }
         "tcpSocket" => check::port_or_name(at(action, "port"), &path.child("port"), errors),
@@ -90,9 +95,9 @@ fn action(kind: &str, action: &Value, spec: &Value, path: &FieldPath<'_>, errors
             let seconds = int(action, "seconds").unwrap_or_default();
             let grace = int(spec, "terminationGracePeriodSeconds");
             if let Some(grace) = grace.filter(|grace| seconds < 0 || seconds > *grace) {
-                let why =
+                let detail =
                     format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
-                errors.push(FieldError::invalid(path, seconds, why));
+                errors.push(FieldError::invalid(path, seconds, detail));
             }
         }
     }

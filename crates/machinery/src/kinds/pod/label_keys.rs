@@ -14,15 +14,15 @@ pub(super) fn merge_into_selectors(pod: &mut Value) {
     let labels = map(pod, "metadata.labels").cloned().unwrap_or_default();
     let Some(spec) = pod.get_mut("spec") else { return };
     let extend = |owner: &mut Value, keys: &str, operator: &str| {
-        let wanted: Vec<String> =
+        let label_keys: Vec<String> =
             list(owner, keys).iter().filter_map(Value::as_str).map(str::to_owned).collect();
-        if wanted.is_empty() || at(owner, "labelSelector").is_null() {
+        if label_keys.is_empty() || at(owner, "labelSelector").is_null() {
             return;
         }
         let Some(selector) = object_mut(owner, "labelSelector") else { return };
         let expressions = selector.entry("matchExpressions").or_insert_with(|| Value::Array(Vec::new()));
         let Some(expressions) = expressions.as_array_mut() else { return };
-        for key in wanted {
+        for key in label_keys {
             if let Some(value) = labels.get(&key) {
                 expressions.push(json!({"key": key, "operator": operator, "values": [value]}));
             }

@@ -38,9 +38,9 @@ pub(super) use defaults::default_spec;
 pub(super) use disks::{PORTAL_BYTES_MAX, PORTAL_TOO_LONG};
 pub(super) use resources::container as container_resources;
 pub(super) use scheduling::{node_selector, tolerations};
-pub(super) use sources::source;
+pub(super) use sources::volume_source;
 pub(super) use spec::{Owner, annotations, validate_spec};
-pub(super) use warnings::{OLD_VOLUMES, old_label, term_labels, warnings};
+pub(super) use warnings::{DEPRECATED_VOLUMES, label_deprecation, node_term_warnings, warnings};
 
 /// The annotation of pods that a kubelet mirrors from files of its own.
 const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -72,7 +72,7 @@ impl Kind for Pod {
         label_keys::merge_into_selectors(object);
     }
 
-    fn identify(&self, object: &mut Value) {
+    fn derive_from_identity(&self, object: &mut Value) {
         // Only a gated pod begins with a condition.
         if !has(object, "status.conditions") {
             return;
@@ -83,16 +83,16 @@ impl Kind for Pod {
         }
     }
 
-    fn complete(&self, object: &mut Value) {
-        profiles::complete(object);
+    fn finish_create(&self, object: &mut Value) {
+        profiles::copy_annotations_to_fields(object);
     }
 
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
         status::prepare(new, old);
     }
 
-    fn prepare_part_update(&self, part: &str, new: &mut Value, old: &Value) {
-        parts::prepare(part, new, old);
+    fn prepare_subresource_update(&self, subresource: &str, new: &mut Value, old: &Value) {
+        parts::prepare(subresource, new, old);
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
@@ -103,7 +103,7 @@ impl Kind for Pod {
     }
 
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
-        spec::validate_new(object, errors);
+        spec::validate_create(object, errors);
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
@@ -114,9 +114,15 @@ impl Kind for Pod {
         status::validate(new, old, errors);
     }
 
-    fn validate_part_update(&self, part: &str, new: &Value, old: &Value, errors: &mut FieldErrors) {
+    fn validate_subresource_update(
+        &self,
+        subresource: &str,
+        new: &Value,
+        old: &Value,
+        errors: &mut FieldErrors,
+    ) {
         self.validate(new, errors);
-        match part {
+        match subresource {
             parts::EPHEMERAL => {
                 update::annotations(new, old, errors);
                 parts::validate_ephemeral(new, old, errors);
@@ -208,13 +214,14 @@ fn qos_class(spec: &Value) -> &'static str {
         let containers = list(spec, "containers").iter().chain(list(spec, "initContainers"));
         containers.map(|container| at(container, "resources")).collect()
     };
-    let mut classes = all.iter().flat_map(|resources| ["cpu", "memory"].map(|name| class(resources, name)));
+    let mut classes =
+        all.iter().flat_map(|resources| ["cpu", "memory"].map(|name| resource_qos_class(resources, name)));
     let first = classes.next().unwrap_or("BestEffort");
     if classes.all(|class| class == first) { first } else { "Burstable" }
 }
 
 /// The class by one resource alone.
-fn class(resources: &Value, name: &str) -> &'static str {
+fn resource_qos_class(resources: &Value, name: &str) -> &'static str {
     let amount = |kind: &str| {
         let amount = at(resources, kind).get(name).and_then(|value| Quantity::from_value(value).ok());
         amount.unwrap_or(Quantity::ZERO)

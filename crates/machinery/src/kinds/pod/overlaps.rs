@@ -28,9 +28,9 @@ struct File<'a> {
 }
 
 impl File<'_> {
-    fn shown(&self) -> String {
+    fn describe(&self) -> String {
         match self.source {
-            Some(source) => format!("{:?} ({})", self.path, called(source)),
+            Some(source) => format!("{:?} ({})", self.path, describe_source(source)),
             None => format!("{:?}", self.path),
         }
     }
@@ -40,9 +40,9 @@ impl File<'_> {
 pub(super) fn warnings(spec: &Value, out: &mut Vec<String>) {
     for volume in list(spec, "volumes") {
         let name = text(volume, "name");
-        for (kind, noun, named) in PLAIN.into_iter().filter(|(kind, ..)| has(volume, kind)) {
+        for (kind, noun, name_field) in PLAIN.into_iter().filter(|(kind, ..)| has(volume, kind)) {
             let source = at(volume, kind);
-            overlapping(name, (noun, text(source, named)), &files(source, None), out);
+            overlapping(name, (noun, text(source, name_field)), &files(source, None), out);
         }
         let mut files: Vec<File<'_>> = Vec::new();
         for part in list(volume, "projected.sources") {
@@ -56,7 +56,7 @@ pub(super) fn warnings(spec: &Value, out: &mut Vec<String>) {
 }
 
 /// A source as a warning calls it.
-fn called((noun, name): Source<'_>) -> String {
+fn describe_source((noun, name): Source<'_>) -> String {
     if name.is_empty() { noun.to_owned() } else { format!("{noun} {name:?}") }
 }
 
@@ -70,10 +70,10 @@ fn file<'a>(item: &'a Value, source: Option<Source<'a>>) -> File<'a> {
 
 /// The files of one source of a projected volume.
 fn projected(part: &Value) -> Vec<File<'_>> {
-    for (kind, noun, named) in PROJECTED {
+    for (kind, noun, name_field) in PROJECTED {
         let source = at(part, kind);
         if has(source, "items") {
-            return files(source, Some((noun, text(source, named))));
+            return files(source, Some((noun, text(source, name_field))));
         }
     }
     match at(part, "serviceAccountToken") {
@@ -86,18 +86,18 @@ fn overlapping(volume: &str, source: Source<'_>, files: &[File<'_>], out: &mut V
     for (i, file) in files.iter().enumerate().take(FILES_MAX) {
         let left = WARNINGS_MAX.saturating_sub(out.len());
         for other in files.iter().take(i).filter(|other| overlap(file.path, other.path)).take(left) {
-            let both = format!("{} with {}", file.shown(), other.shown());
-            out.push(format!("volume {volume:?} ({}): overlapping paths: {both}", called(source)));
+            let both = format!("{} with {}", file.describe(), other.describe());
+            out.push(format!("volume {volume:?} ({}): overlapping paths: {both}", describe_source(source)));
         }
     }
 }
 
 /// Whether two paths are the same, or one leads through the other.
 fn overlap(one: &str, other: &str) -> bool {
-    let leads_through = |long: &str, short: &str| {
+    let is_under = |long: &str, short: &str| {
         long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    !one.is_empty() && !other.is_empty() && (leads_through(one, other) || leads_through(other, one))
+    !one.is_empty() && !other.is_empty() && (is_under(one, other) || is_under(other, one))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use coracle_api::{FieldError, FieldErrors, meta};
 use serde_json::Value;
 
 use super::{MIRROR, resize};
-use crate::view::{at, keep, list, text};
+use crate::view::{at, list, restore_field, text};
 
 /// The part with the ephemeral containers.
 pub(super) const EPHEMERAL: &str = "ephemeralcontainers";
@@ -15,15 +15,15 @@ pub(super) const EPHEMERAL: &str = "ephemeralcontainers";
 pub(super) const RESIZE: &str = "resize";
 
 /// Takes from `new` what the part is about, and all else from `old`.
-pub(super) fn prepare(part: &str, new: &mut Value, old: &Value) {
-    let wanted = std::mem::replace(new, old.clone());
-    match part {
+pub(super) fn prepare(subresource: &str, new: &mut Value, old: &Value) {
+    let requested = std::mem::replace(new, old.clone());
+    match subresource {
         EPHEMERAL => {
             if let Some(spec) = new.get_mut("spec") {
-                keep(spec, at(&wanted, "spec"), "ephemeralContainers");
+                restore_field(spec, at(&requested, "spec"), "ephemeralContainers");
             }
         }
-        RESIZE => resize::prepare(new, &wanted),
+        RESIZE => resize::prepare(new, &requested),
         _ => {}
     }
 }
@@ -39,12 +39,12 @@ pub(super) fn validate_ephemeral(new: &Value, old: &Value, errors: &mut FieldErr
         list(new, path).iter().map(|container| (text(container, "name"), container)).collect();
     for container in list(old, path) {
         let name = text(container, "name");
-        let why = match kept.get(name) {
+        let detail = match kept.get(name) {
             None => "removed\n",
             Some(new) if *new != container => "changed\n",
             Some(_) => continue,
         };
-        let why = format!("existing ephemeral containers {name:?} may not be {why}");
-        errors.push(FieldError::forbidden(path, why));
+        let detail = format!("existing ephemeral containers {name:?} may not be {detail}");
+        errors.push(FieldError::forbidden(path, detail));
     }
 }

@@ -17,7 +17,7 @@ pub(super) const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.
 const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
 /// The annotation with the seccomp profile of a whole pod.
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const UNREAD: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
+const NON_FUNCTIONAL: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
 
 /// Whether a pod has any of these annotations. Hardly one has, and of the others nothing need be compared. To be
 /// asked once for a pod, not for each container: it looks at all annotations.
@@ -27,7 +27,7 @@ pub(super) fn is_annotated(pod: &Value) -> bool {
 }
 
 /// What an annotation says, in the words of the field: the type, and the file of a local profile.
-fn said(annotation: &str) -> (&'static str, Option<&str>) {
+fn parse_annotation(annotation: &str) -> (&'static str, Option<&str>) {
     match annotation {
         "unconfined" => ("Unconfined", None),
         "runtime/default" | "docker/default" => ("RuntimeDefault", None),
@@ -42,12 +42,12 @@ fn said(annotation: &str) -> (&'static str, Option<&str>) {
 pub(super) fn validate(metadata: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for prefix in [SECCOMP_POD, SECCOMP] {
         for (key, value) in entries(metadata, "annotations").filter(|(key, _)| key.starts_with(prefix)) {
-            let (profile, place) = (value.as_str().unwrap_or_default(), path.child(key));
-            match said(profile) {
+            let (profile, at_field) = (value.as_str().unwrap_or_default(), path.child(key));
+            match parse_annotation(profile) {
                 ("", _) => {
-                    errors.push(FieldError::invalid(place, profile, "must be a valid seccomp profile"));
+                    errors.push(FieldError::invalid(at_field, profile, "must be a valid seccomp profile"));
                 }
-                (_, file) => check::descending_path(file.unwrap_or_default(), &place, errors),
+                (_, file) => check::descending_path(file.unwrap_or_default(), &at_field, errors),
             }
         }
     }
@@ -57,26 +57,26 @@ pub(super) fn validate(metadata: &Value, spec: &Value, path: &FieldPath<'_>, err
     });
     for (key, value) in entries(metadata, "annotations") {
         let Some(name) = key.strip_prefix(APP_ARMOR) else { continue };
-        let (profile, place) = (value.as_str().unwrap_or_default(), path.key(key));
+        let (profile, at_field) = (value.as_str().unwrap_or_default(), path.key(key));
         if !names.contains(name) {
-            errors.push(FieldError::invalid(place, name, "container not found"));
+            errors.push(FieldError::invalid(at_field, name, "container not found"));
         }
-        if !profile.is_empty() && (said(profile).0.is_empty() || profile == "docker/default") {
-            let why = format!("invalid AppArmor profile name: {profile:?}");
-            errors.push(FieldError::invalid(place, profile, why));
+        if !profile.is_empty() && (parse_annotation(profile).0.is_empty() || profile == "docker/default") {
+            let detail = format!("invalid AppArmor profile name: {profile:?}");
+            errors.push(FieldError::invalid(at_field, profile, detail));
         }
     }
 }
 
 /// Finds fields that say something else than the annotations beside them.
-pub(super) fn contradictions(pod: &Value, errors: &mut FieldErrors) {
+pub(super) fn validate_fields_match(pod: &Value, errors: &mut FieldErrors) {
     if !is_annotated(pod) {
         return;
     }
     let (spec, path) = (at(pod, "spec"), FieldPath::new("spec"));
     if let Some(annotation) = meta::annotation(pod, SECCOMP_POD) {
-        let place = path.child("securityContext.seccompProfile");
-        agree("seccomp", annotation, at(spec, "securityContext.seccompProfile"), &place, errors);
+        let at_field = path.child("securityContext.seccompProfile");
+        field_matches("seccomp", annotation, at(spec, "securityContext.seccompProfile"), &at_field, errors);
     }
     let is_windows = text(spec, "os.name") == "windows";
     for (noun, prefix, field) in [
@@ -86,36 +86,42 @@ pub(super) fn contradictions(pod: &Value, errors: &mut FieldErrors) {
         if noun == "apparmor" && is_windows {
             continue;
         }
-        containers::each(spec, &path, &mut |container, path| {
+        containers::for_each(spec, &path, &mut |container, path| {
             if let Some(annotation) = meta::annotation(pod, &format!("{prefix}{}", text(container, "name"))) {
-                agree(noun, annotation, at(container, field), &path.child(field), errors);
+                field_matches(noun, annotation, at(container, field), &path.child(field), errors);
             }
         });
     }
 }
 
-fn agree(noun: &str, annotation: &str, profile: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let ((ty, file), own) = (said(annotation), text(profile, "type"));
+fn field_matches(
+    noun: &str,
+    annotation: &str,
+    profile: &Value,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
+    let ((ty, file), own) = (parse_annotation(annotation), text(profile, "type"));
     if !matches!(own, "Localhost" | "RuntimeDefault" | "Unconfined") {
         return;
     }
     if own != ty {
-        let why = format!("{noun} type in annotation and field must match");
-        errors.push(FieldError::forbidden(path.child("type"), why));
+        let detail = format!("{noun} type in annotation and field must match");
+        errors.push(FieldError::forbidden(path.child("type"), detail));
     } else if file.is_some_and(|file| file != text(profile, "localhostProfile")) {
-        let why = format!("{noun} profile in annotation and field must match");
-        errors.push(FieldError::forbidden(path.child("localhostProfile"), why));
+        let detail = format!("{noun} profile in annotation and field must match");
+        errors.push(FieldError::forbidden(path.child("localhostProfile"), detail));
     }
 }
 
 /// The AppArmor profile that an annotation gives to a container, which has none of its own, nor the
 /// same from its pod.
-fn inherited(pod: &Value, container: &Value) -> Option<Value> {
+fn annotated_app_armor(pod: &Value, container: &Value) -> Option<Value> {
     if has(container, "securityContext.appArmorProfile") || text(pod, "spec.os.name") == "windows" {
         return None;
     }
     let annotation = meta::annotation(pod, &format!("{APP_ARMOR}{}", text(container, "name")))?;
-    let profile = match said(annotation) {
+    let profile = match parse_annotation(annotation) {
         ("", _) => return None,
         (_, Some(file)) if file.is_empty() || file.trim() != file => return None,
         (ty, Some(file)) => json!({"type": ty, "localhostProfile": file}),
@@ -125,13 +131,13 @@ fn inherited(pod: &Value, container: &Value) -> Option<Value> {
 }
 
 /// Writes into the fields of a new pod what only annotations say.
-pub(super) fn complete(pod: &mut Value) {
+pub(super) fn copy_annotations_to_fields(pod: &mut Value) {
     if !is_annotated(pod) {
         return;
     }
     for kind in ["spec.initContainers", "spec.containers"] {
         let found: Vec<Option<Value>> =
-            list(pod, kind).iter().map(|container| inherited(pod, container)).collect();
+            list(pod, kind).iter().map(|container| annotated_app_armor(pod, container)).collect();
         for (container, profile) in list_mut(pod, kind).iter_mut().zip(found) {
             if let Some(profile) = profile
                 && let Some(context) = object_mut(container, "securityContext")
@@ -143,22 +149,27 @@ pub(super) fn complete(pod: &mut Value) {
 }
 
 /// Warns of the annotation of a whole pod; `path` is where the annotations are.
-pub(super) fn warn_of_pod(pod: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
+pub(super) fn pod_warnings(pod: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     if meta::annotation(pod, SECCOMP_POD).is_some() && !has(pod, "spec.securityContext.seccompProfile") {
-        out.push(format!("{}: {UNREAD}", path.key(SECCOMP_POD)));
+        out.push(format!("{}: {NON_FUNCTIONAL}", path.key(SECCOMP_POD)));
     }
 }
 
 /// Warns of the annotations of one container.
-pub(super) fn warn_of_container(pod: &Value, container: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
+pub(super) fn container_warnings(
+    pod: &Value,
+    container: &Value,
+    path: &FieldPath<'_>,
+    out: &mut Vec<String>,
+) {
     let name = text(container, "name");
     let (seccomp, app_armor) = (format!("{SECCOMP}{name}"), format!("{APP_ARMOR}{name}"));
     if meta::annotation(pod, &seccomp).is_some() && !has(container, "securityContext.seccompProfile") {
-        out.push(format!("{}: {UNREAD}", path.key(&seccomp)));
+        out.push(format!("{}: {NON_FUNCTIONAL}", path.key(&seccomp)));
     }
-    if inherited(pod, container).is_some() {
-        let why = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
-        out.push(format!("{}: {why}", path.key(&app_armor)));
+    if annotated_app_armor(pod, container).is_some() {
+        let detail = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
+        out.push(format!("{}: {detail}", path.key(&app_armor)));
     }
 }
 
@@ -188,7 +199,7 @@ mod tests {
         ];
         for (annotations, context, expected) in rows {
             let mut pod = pod(annotations, context);
-            complete(&mut pod);
+            copy_annotations_to_fields(&mut pod);
             assert_eq!(at(&pod["spec"]["containers"][0], "securityContext.appArmorProfile"), &expected);
         }
     }
@@ -198,7 +209,7 @@ mod tests {
         let told = |annotations: Value, context: Value| {
             let (pod, mut errors) = (pod(annotations, context), FieldErrors::new());
             validate(&pod["metadata"], &pod["spec"], &FieldPath::new("annotations"), &mut errors);
-            contradictions(&pod, &mut errors);
+            validate_fields_match(&pod, &mut errors);
             errors.into_iter().map(|error| error.path).collect::<Vec<_>>()
         };
         let key = format!("annotations[{APP_ARMOR}d]");
@@ -207,9 +218,9 @@ mod tests {
             told(json!({"seccomp.security.alpha.kubernetes.io/pod": "x"}), json!({})),
             [format!("annotations.{SECCOMP_POD}")]
         );
-        let place = "spec.containers[0].securityContext.appArmorProfile.type";
+        let at_field = "spec.containers[0].securityContext.appArmorProfile.type";
         let context = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
-        assert_eq!(told(json!({"~c": "unconfined"}), context.clone()), [place]);
+        assert_eq!(told(json!({"~c": "unconfined"}), context.clone()), [at_field]);
         assert!(told(json!({"~c": "runtime/default"}), context).is_empty());
     }
 }

@@ -5,7 +5,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
 use serde_json::Value;
 
 use super::{MIRROR, qos_class};
-use crate::view::{at, entries, has, keep, list, list_mut, text};
+use crate::view::{at, entries, has, list, list_mut, restore_field, text};
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 const AMOUNTS: [&str; 2] = ["requests", "limits"];
@@ -16,21 +16,21 @@ fn names<'a>(spec: &'a Value, kind: &str) -> Vec<&'a str> {
 
 /// Gives a pod the resources that it has in `wanted`. Containers that are not those of the pod are
 /// taken as they are, to be refused.
-pub(super) fn prepare(pod: &mut Value, wanted: &Value) {
-    let (Some(spec), wanted) = (pod.get_mut("spec"), at(wanted, "spec")) else { return };
-    if LISTS.iter().any(|kind| list(wanted, kind).len() != list(spec, kind).len()) {
-        *spec = wanted.clone();
+pub(super) fn prepare(pod: &mut Value, requested: &Value) {
+    let (Some(spec), requested) = (pod.get_mut("spec"), at(requested, "spec")) else { return };
+    if LISTS.iter().any(|kind| list(requested, kind).len() != list(spec, kind).len()) {
+        *spec = requested.clone();
         return;
     }
-    keep(spec, wanted, "resources");
+    restore_field(spec, requested, "resources");
     for kind in LISTS {
-        if names(spec, kind) != names(wanted, kind) {
-            keep(spec, wanted, kind);
+        if names(spec, kind) != names(requested, kind) {
+            restore_field(spec, requested, kind);
             continue;
         }
-        for (container, wanted) in list_mut(spec, kind).iter_mut().zip(list(wanted, kind)) {
-            keep(container, wanted, "resources");
-            keep(container, wanted, "resizePolicy");
+        for (container, requested) in list_mut(spec, kind).iter_mut().zip(list(requested, kind)) {
+            restore_field(container, requested, "resources");
+            restore_field(container, requested, "resizePolicy");
         }
     }
 }
@@ -48,17 +48,17 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
     let class = match text(old, "status.qosClass") {
         "" => qos_class(at(old, "spec")),
-        told => told,
+        reported => reported,
     };
     if class != qos_class(at(new, "spec")) {
-        let why = "Pod QOS Class may not change as a result of resizing";
-        errors.push(FieldError::invalid(path, class, why));
+        let detail = "Pod QOS Class may not change as a result of resizing";
+        errors.push(FieldError::invalid(path, class, detail));
     }
     if !is_resizable(old) {
         errors.push(FieldError::forbidden(path, "Pod running on node without support for resize"));
     }
     let (new, old) = (at(new, "spec"), at(old, "spec"));
-    of_pod(new, old, &path, errors);
+    pod_level(new, old, &path, errors);
     if !has_same_containers(new, old, &path, errors) {
         return;
     }
@@ -66,7 +66,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
         let lists = path.child(kind);
         for (i, (new, old)) in list(new, kind).iter().zip(list(old, kind)).enumerate() {
             let item = lists.index(i);
-            removals(
+            no_removals(
                 at(new, "resources"),
                 at(old, "resources"),
                 "resource",
@@ -76,13 +76,13 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
         }
     }
     for (new, old) in list(new, "containers").iter().zip(list(old, "containers")) {
-        if changes_others(new, old) {
+        if changes_immutable(new, old) {
             errors.push(FieldError::forbidden(path, "only cpu and memory resources are mutable"));
         }
     }
     let lists = path.child("initContainers");
     for (i, (new, old)) in list(new, "initContainers").iter().zip(list(old, "initContainers")).enumerate() {
-        init(new, old, &lists.index(i), errors);
+        init_container(new, old, &lists.index(i), errors);
     }
 }
 
@@ -97,38 +97,38 @@ fn is_resizable(pod: &Value) -> bool {
 }
 
 /// The resources of the pod as a whole.
-fn of_pod(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (after, before, place) = (at(new, "resources"), at(old, "resources"), path.child("resources"));
+fn pod_level(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let (after, before, at_field) = (at(new, "resources"), at(old, "resources"), path.child("resources"));
     if has(old, "resources") && !has(new, "resources") {
-        errors.push(FieldError::forbidden(place, "pod-level resources cannot be removed"));
+        errors.push(FieldError::forbidden(at_field, "pod-level resources cannot be removed"));
         return;
     }
-    removals(after, before, "pod-level resource", &place, errors);
-    if others(after) != others(before) {
-        let why = "only cpu and memory resources are mutable at pod-level";
-        errors.push(FieldError::forbidden(path, why));
+    no_removals(after, before, "pod-level resource", &at_field, errors);
+    if immutable_resources(after) != immutable_resources(before) {
+        let detail = "only cpu and memory resources are mutable at pod-level";
+        errors.push(FieldError::forbidden(path, detail));
     }
 }
 
 fn has_same_containers(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
     let before = errors.len();
     for kind in LISTS {
-        let (now, was, place) = (names(new, kind), names(old, kind), path.child(kind));
+        let (now, was, at_field) = (names(new, kind), names(old, kind), path.child(kind));
         if now.len() != was.len() {
-            let why = format!("{kind} may not be added or removed on resize");
-            errors.push(FieldError::forbidden(place, why));
+            let detail = format!("{kind} may not be added or removed on resize");
+            errors.push(FieldError::forbidden(at_field, detail));
             continue;
         }
         for (i, _) in now.iter().zip(&was).enumerate().filter(|(_, (now, was))| now != was) {
-            let why = format!("{kind} may not be renamed or reordered on resize");
-            errors.push(FieldError::forbidden(place.index(i).child("name"), why));
+            let detail = format!("{kind} may not be renamed or reordered on resize");
+            errors.push(FieldError::forbidden(at_field.index(i).child("name"), detail));
         }
     }
     errors.len() == before
 }
 
 /// What was asked for or limited stays so.
-fn removals(new: &Value, old: &Value, what: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn no_removals(new: &Value, old: &Value, what: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for kind in AMOUNTS {
         if entries(old, kind).any(|(name, _)| at(new, kind).get(name).is_none()) {
             errors.push(FieldError::forbidden(path.child(kind), format!("{what} {kind} cannot be removed")));
@@ -137,30 +137,30 @@ fn removals(new: &Value, old: &Value, what: &str, path: &FieldPath<'_>, errors: 
 }
 
 /// An init container can be resized until it runs, and one that runs beside the others like those.
-fn init(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    if changes_others(new, old) {
-        let why = "only cpu and memory resources for init or sidecar containers are mutable";
-        errors.push(FieldError::forbidden(path, why));
+fn init_container(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if changes_immutable(new, old) {
+        let detail = "only cpu and memory resources for init or sidecar containers are mutable";
+        errors.push(FieldError::forbidden(path, detail));
     }
     let restarts =
         list(old, "resizePolicy").iter().any(|policy| text(policy, "restartPolicy") == "RestartContainer");
     let is_changed = at(new, "resources") != at(old, "resources");
     if is_changed && restarts && text(old, "restartPolicy") != "Always" {
-        let why = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
-        errors.push(FieldError::forbidden(path, why));
+        let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+        errors.push(FieldError::forbidden(path, detail));
     }
 }
 
 /// Whether a container changes in more than its CPUs and its memory. One with resource claims always
 /// seems to, as to kube-apiserver.
-fn changes_others(new: &Value, old: &Value) -> bool {
-    others(at(new, "resources")) != others(at(old, "resources"))
+fn changes_immutable(new: &Value, old: &Value) -> bool {
+    immutable_resources(at(new, "resources")) != immutable_resources(at(old, "resources"))
         || at(new, "resizePolicy") != at(old, "resizePolicy")
         || has(old, "resources.claims")
 }
 
 /// Resources but for those that may change.
-fn others(resources: &Value) -> Vec<(&str, &String, Option<i128>)> {
+fn immutable_resources(resources: &Value) -> Vec<(&str, &String, Option<i128>)> {
     let all = AMOUNTS.into_iter().flat_map(|kind| {
         entries(resources, kind).map(move |(name, value)| (kind, name, Quantity::from_value(value).ok()))
     });

@@ -12,8 +12,8 @@ use crate::kinds::resource;
 use crate::view::{at, entries, has, list, text};
 
 /// Names of claims, and their characters, that are told to who asks for another claim.
-const NAMES_TOLD_MAX: usize = 100;
-const NAME_CHARS_TOLD_MAX: usize = 1_000;
+const LISTED_NAMES_MAX: usize = 100;
+const LISTED_CHARS_MAX: usize = 1_000;
 
 /// The rule of a resource's name.
 type NameRule = fn(&str, &FieldPath<'_>, &mut FieldErrors);
@@ -32,9 +32,9 @@ pub(in crate::kinds) fn container(
 pub(super) fn overhead(overhead: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let limits = path.child("limits");
     for (name, value) in overhead.as_object().into_iter().flatten() {
-        let place = limits.key(name);
-        resource::container_name(name, &place, errors);
-        resource::amount(name, value, &place, errors);
+        let at_field = limits.key(name);
+        resource::container_name(name, &at_field, errors);
+        resource::amount(name, value, &at_field, errors);
     }
 }
 
@@ -49,43 +49,43 @@ pub(super) fn pod(spec: &Value, claims: &BTreeSet<&str>, at_spec: &FieldPath<'_>
         return;
     }
     if has(resources, "claims") {
-        let why = "claims may not be set for Resources at pod-level";
-        errors.push(FieldError::forbidden(path.child("claims"), why));
+        let detail = "claims may not be set for Resources at pod-level";
+        errors.push(FieldError::forbidden(path.child("claims"), detail));
     }
-    requirements(resources, pod_name, claims, &path, errors);
-    sums(spec, "requests", &path, errors);
-    sums(spec, "limits", &path, errors);
+    requirements(resources, pod_resource_name, claims, &path, errors);
+    covers_containers(spec, "requests", &path, errors);
+    covers_containers(spec, "limits", &path, errors);
     // The place of a container's limit is told in a way of its own, as by kube-apiserver.
     let containers = path.child("containers");
     for (i, container) in list(spec, "containers").iter().enumerate() {
         let item = containers.index(i);
         for (name, value) in entries(container, "resources.limits") {
-            let own = at(resources, "limits").get(name).and_then(|v| Quantity::from_value(v).ok());
-            let (Some(own), Ok(limit)) = (own, Quantity::from_value(value)) else { continue };
-            if limit > own {
-                let why = format!("must be less than or equal to pod limits of {own}");
-                errors.push(FieldError::invalid(item.key(name).child("limits"), limit.to_string(), why));
+            let pod_level = at(resources, "limits").get(name).and_then(|v| Quantity::from_value(v).ok());
+            let (Some(pod_level), Ok(limit)) = (pod_level, Quantity::from_value(value)) else { continue };
+            if limit > pod_level {
+                let detail = format!("must be less than or equal to pod limits of {pod_level}");
+                errors.push(FieldError::invalid(item.key(name).child("limits"), limit.to_string(), detail));
             }
         }
     }
 }
 
 /// A pod asks for no less than its containers, and has no fewer huge pages.
-fn sums(spec: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn covers_containers(spec: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (path, sums) = (path.child(kind), container_sums(spec, kind));
     for (name, value) in entries(at(spec, "resources"), kind) {
         let is_summed = kind == "requests" || resource::is_huge_pages(name);
         let sum = sums.get(name.as_str()).filter(|_| is_summed);
-        let (Ok(own), Some(sum)) = (Quantity::from_value(value), sum) else { continue };
-        if *sum > own {
-            let why = format!("must be greater than or equal to aggregate container {kind} of {sum}");
-            errors.push(FieldError::invalid(path.key(name), own.to_string(), why));
+        let (Ok(pod_level), Some(sum)) = (Quantity::from_value(value), sum) else { continue };
+        if *sum > pod_level {
+            let detail = format!("must be greater than or equal to aggregate container {kind} of {sum}");
+            errors.push(FieldError::invalid(path.key(name), pod_level.to_string(), detail));
         }
     }
 }
 
 /// A pod as a whole has no resources but those of which the kernel keeps account.
-fn pod_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn pod_resource_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     resource::name(name, path, errors);
     if !matches!(name, "cpu" | "memory") && !resource::is_huge_pages(name) {
         errors.push(FieldError::not_supported(path, name, &["cpu", "hugepages-", "memory"]));
@@ -101,43 +101,43 @@ fn requirements(
 ) {
     let (limits, requests) = (path.child("limits"), path.child("requests"));
     let mut has_pages = false;
-    let mut has_main = false;
-    let mut look = |name: &str, value: &Value, place: &FieldPath<'_>, errors: &mut FieldErrors| {
-        name_rule(name, place, errors);
-        let amount = resource::amount(name, value, place, errors);
+    let mut has_cpu_or_memory = false;
+    let mut check_entry = |name: &str, value: &Value, at_field: &FieldPath<'_>, errors: &mut FieldErrors| {
+        name_rule(name, at_field, errors);
+        let amount = resource::amount(name, value, at_field, errors);
         has_pages |= resource::is_huge_pages(name);
-        has_main |= matches!(name, "cpu" | "memory");
+        has_cpu_or_memory |= matches!(name, "cpu" | "memory");
         amount
     };
     for (name, value) in entries(resources, "limits") {
-        let place = limits.key(name);
-        if let Some(limit) = look(name, value, &place, errors) {
-            resource::huge_pages(name, limit, &place, errors);
+        let at_field = limits.key(name);
+        if let Some(limit) = check_entry(name, value, &at_field, errors) {
+            resource::huge_pages(name, limit, &at_field, errors);
         }
     }
     for (name, value) in entries(resources, "requests") {
-        let place = requests.key(name);
-        let Some(request) = look(name, value, &place, errors) else { continue };
+        let at_field = requests.key(name);
+        let Some(request) = check_entry(name, value, &at_field, errors) else { continue };
         let limit = at(resources, "limits").get(name).and_then(|v| Quantity::from_value(v).ok());
-        within(name, request, limit, (&limits, &requests), errors);
-        resource::huge_pages(name, request, &place, errors);
+        request_within_limit(name, request, limit, (&limits, &requests), errors);
+        resource::huge_pages(name, request, &at_field, errors);
     }
-    if has_pages && !has_main {
+    if has_pages && !has_cpu_or_memory {
         errors.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
     }
     self::claims(resources, claims, &path.child("claims"), errors);
 }
 
 /// A request may not be more than the limit, and not less either where nothing is promised twice.
-fn within(
+fn request_within_limit(
     name: &str,
     request: Quantity,
     limit: Option<Quantity>,
     (limits, requests): (&FieldPath<'_>, &FieldPath<'_>),
     errors: &mut FieldErrors,
 ) {
-    let overcommits = resource::overcommits(name);
-    let why = match limit {
+    let overcommits = resource::allows_overcommit(name);
+    let detail = match limit {
         None if overcommits => return,
         None => {
             errors.push(FieldError::required(limits, "Limit must be set for non overcommitable resources"));
@@ -149,14 +149,14 @@ fn within(
         Some(limit) if request > limit => format!("must be less than or equal to {name} limit of {limit}"),
         Some(_) => return,
     };
-    errors.push(FieldError::invalid(requests, request.to_string(), why));
+    errors.push(FieldError::invalid(requests, request.to_string(), detail));
 }
 
 /// A container takes devices of the pod's claims: single requests of a claim, or all at once.
 fn claims(resources: &Value, known: &BTreeSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut seen: HashSet<String> = HashSet::new();
     // Claims of which single requests are taken.
-    let mut divided: HashSet<&str> = HashSet::new();
+    let mut by_request: HashSet<&str> = HashSet::new();
     for (i, claim) in list(resources, "claims").iter().enumerate() {
         let (name, request, item) = (text(claim, "name"), text(claim, "request"), path.index(i));
         if name.is_empty() {
@@ -168,22 +168,22 @@ fn claims(resources: &Value, known: &BTreeSet<&str>, path: &FieldPath<'_>, error
             errors.push(FieldError::duplicate(item, name));
         } else {
             if !request.is_empty() {
-                check::all(request, names::dns1123_label(request), &item.child("request"), errors);
+                check::report_invalid(request, names::dns1123_label(request), &item.child("request"), errors);
                 key = format!("{name}/{request}");
-                divided.insert(name);
+                by_request.insert(name);
             }
-            let is_taken = request.is_empty() && divided.contains(name);
+            let is_taken = request.is_empty() && by_request.contains(name);
             if is_taken || seen.contains(&key) {
                 errors.push(FieldError::duplicate(item, key.as_str()));
             }
             seen.insert(key);
         }
         if !known.contains(name) {
-            let names: Vec<&str> = known.iter().copied().take(NAMES_TOLD_MAX).collect();
+            let names: Vec<&str> = known.iter().copied().take(LISTED_NAMES_MAX).collect();
             let known = if names.is_empty() {
                 " which is empty".to_owned()
             } else {
-                format!(": {:.NAME_CHARS_TOLD_MAX$}", names.join(", "))
+                format!(": {:.LISTED_CHARS_MAX$}", names.join(", "))
             };
             let mut error = FieldError::not_found(item, name);
             error.detail = format!("must be one of the names in pod.spec.resourceClaims{known}");
@@ -205,21 +205,21 @@ pub(super) fn pod_claims<'a>(
         let name = check::required(claim, "name", &item, errors);
         if !name.is_empty() {
             if seen.insert(name) {
-                check::all(name, names::dns1123_label(name), &item.child("name"), errors);
+                check::report_invalid(name, names::dns1123_label(name), &item.child("name"), errors);
             } else {
                 errors.push(FieldError::duplicate(item.child("name"), name));
             }
         }
         let sources = ["resourceClaimName", "resourceClaimTemplateName"];
-        let why = match sources.iter().filter(|source| has(claim, source)).count() {
+        let detail = match sources.iter().filter(|source| has(claim, source)).count() {
             0 => Some("must specify one of: `resourceClaimName`, `resourceClaimTemplateName`"),
             1 => None,
             _ => Some("at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"),
         };
-        errors.extend(why.map(|why| FieldError::invalid(item, claim.clone(), why)));
+        errors.extend(detail.map(|detail| FieldError::invalid(item, claim.clone(), detail)));
         for source in sources.into_iter().filter(|source| has(claim, source)) {
             let name = text(claim, source);
-            check::all(name, names::dns1123_subdomain(name), &item.child(source), errors);
+            check::report_invalid(name, names::dns1123_subdomain(name), &item.child(source), errors);
         }
     }
     seen
@@ -243,8 +243,8 @@ pub(super) fn resize_policy(container: &Value, spec: &Value, path: &FieldPath<'_
             }
         }
         if restart != "NotRequired" && text(spec, "restartPolicy") == "Never" {
-            let why = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
-            errors.push(FieldError::invalid(path, restart, why));
+            let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
+            errors.push(FieldError::invalid(path, restart, detail));
         }
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn gates(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, gate) in list(spec, "schedulingGates").iter().enumerate() {
         let (name, item) = (text(gate, "name"), path.index(i));
-        check::all(name, names::qualified_name(name), &item, errors);
+        check::report_invalid(name, names::qualified_name(name), &item, errors);
         if seen.contains(&name) {
             errors.push(FieldError::duplicate(item, name));
         }
@@ -32,7 +32,7 @@ pub(super) fn readiness_gates(spec: &Value, path: &FieldPath<'_>, errors: &mut F
     for (i, gate) in list(spec, "readinessGates").iter().enumerate() {
         let name = text(gate, "conditionType");
         let item = path.index(i);
-        check::all(name, names::qualified_name(name), &item.child("conditionType"), errors);
+        check::report_invalid(name, names::qualified_name(name), &item.child("conditionType"), errors);
     }
 }
 
@@ -48,16 +48,16 @@ fn toleration(toleration: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors
     let (key, operator, value) =
         (text(toleration, "key"), text(toleration, "operator"), text(toleration, "value"));
     if !key.is_empty() {
-        check::all(key, names::qualified_name(key), &item.child("key"), errors);
+        check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
     }
     if key.is_empty() && operator != "Exists" {
-        let why =
+        let detail =
             "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
-        errors.push(FieldError::invalid(item.child("operator"), operator, why));
+        errors.push(FieldError::invalid(item.child("operator"), operator, detail));
     }
     if has(toleration, "tolerationSeconds") && text(toleration, "effect") != "NoExecute" {
-        let why = "effect must be 'NoExecute' when `tolerationSeconds` is set";
-        errors.push(FieldError::invalid(item.child("effect"), text(toleration, "effect"), why));
+        let detail = "effect must be 'NoExecute' when `tolerationSeconds` is set";
+        errors.push(FieldError::invalid(item.child("effect"), text(toleration, "effect"), detail));
     }
     match operator {
         "" | "Equal" => {
@@ -67,8 +67,8 @@ fn toleration(toleration: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors
             }
         }
         "Exists" if !value.is_empty() => {
-            let why = "value must be empty when `operator` is 'Exists'";
-            errors.push(FieldError::invalid(item.child("operator"), value, why));
+            let detail = "value must be empty when `operator` is 'Exists'";
+            errors.push(FieldError::invalid(item.child("operator"), value, detail));
         }
         "Exists" => {}
         "Lt" | "Gt" => {
@@ -81,7 +81,7 @@ fn toleration(toleration: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors
 }
 
 /// The rules of how evenly pods lie over parts of the cluster.
-pub(super) fn spread(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn topology_spread(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("topologySpreadConstraints");
     let all = list(spec, "topologySpreadConstraints");
     let pair = |constraint| (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
@@ -101,10 +101,10 @@ pub(super) fn spread(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldError
             errors.push(FieldError::not_supported(item.child("whenUnsatisfiable"), when, &known));
         }
         if last.get(&(key, when)).is_some_and(|last| *last > i) {
-            let place = item.child("{topologyKey, whenUnsatisfiable}");
-            errors.push(FieldError::duplicate(place, format!("{{{key}, {when}}}")));
+            let at_field = item.child("{topologyKey, whenUnsatisfiable}");
+            errors.push(FieldError::duplicate(at_field, format!("{{{key}, {when}}}")));
         }
-        domains(constraint, when, &item, errors);
+        min_domains(constraint, when, &item, errors);
         for name in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
             check::one_of(constraint, name, &["Honor", "Ignore"], &item, errors);
         }
@@ -113,49 +113,52 @@ pub(super) fn spread(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldError
     }
 }
 
-fn domains(constraint: &Value, when: &str, item: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn min_domains(constraint: &Value, when: &str, item: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(count) = int(constraint, "minDomains") else { return };
-    let place = item.child("minDomains");
+    let at_field = item.child("minDomains");
     if count <= 0 {
-        errors.push(FieldError::invalid(place, count, "must be greater than zero"));
+        errors.push(FieldError::invalid(at_field, count, "must be greater than zero"));
     }
     if when != "DoNotSchedule" {
-        let why = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {when}");
-        errors.push(FieldError::invalid(place, count, why));
+        let detail = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {when}");
+        errors.push(FieldError::invalid(at_field, count, detail));
     }
 }
 
 /// Label keys whose values are those of the pod itself. The selector of a new pod has been completed
 /// with them, at its end: a key that was there before is said twice.
 fn label_keys(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let chosen = at(owner, "labelSelector");
+    let label_selector = at(owner, "labelSelector");
     for kind in ["matchLabelKeys", "mismatchLabelKeys"] {
-        let (keys, place) = (list(owner, kind), path.child(kind));
-        if !keys.is_empty() && chosen.is_null() {
-            errors.push(FieldError::forbidden(place, "must not be specified when labelSelector is not set"));
+        let (keys, at_field) = (list(owner, kind), path.child(kind));
+        if !keys.is_empty() && label_selector.is_null() {
+            errors
+                .push(FieldError::forbidden(at_field, "must not be specified when labelSelector is not set"));
             continue;
         }
         for (i, key) in keys.iter().enumerate() {
             let key = key.as_str().unwrap_or_default();
-            check::all(key, names::qualified_name(key), &place.index(i), errors);
+            check::report_invalid(key, names::qualified_name(key), &at_field.index(i), errors);
         }
     }
     let texts = |kind: &str| list(owner, kind).iter().filter_map(Value::as_str);
-    let places: HashMap<&str, usize> = texts("matchLabelKeys").enumerate().map(|(i, key)| (key, i)).collect();
-    let mut seen: HashSet<&str> = entries(chosen, "matchLabels").map(|(key, _)| key.as_str()).collect();
-    for expression in list(chosen, "matchExpressions") {
+    let indices: HashMap<&str, usize> =
+        texts("matchLabelKeys").enumerate().map(|(i, key)| (key, i)).collect();
+    let mut seen: HashSet<&str> =
+        entries(label_selector, "matchLabels").map(|(key, _)| key.as_str()).collect();
+    for expression in list(label_selector, "matchExpressions") {
         let key = text(expression, "key");
-        if let Some(i) = places.get(key).filter(|_| seen.contains(key)) {
-            let why = "exists in both matchLabelKeys and labelSelector";
-            errors.push(FieldError::invalid(path.index(*i), key, why));
+        if let Some(i) = indices.get(key).filter(|_| seen.contains(key)) {
+            let detail = "exists in both matchLabelKeys and labelSelector";
+            errors.push(FieldError::invalid(path.index(*i), key, detail));
         }
         seen.insert(key);
     }
-    let place = path.child("matchLabelKeys");
+    let at_field = path.child("matchLabelKeys");
     let others: HashSet<&str> = texts("mismatchLabelKeys").collect();
     for (i, key) in texts("matchLabelKeys").enumerate().filter(|(_, key)| others.contains(key)) {
-        let why = "exists in both matchLabelKeys and mismatchLabelKeys";
-        errors.push(FieldError::invalid(place.index(i), key, why));
+        let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
+        errors.push(FieldError::invalid(at_field.index(i), key, detail));
     }
 }
 
@@ -200,14 +203,14 @@ fn pod_term(term: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     selector::validate(at(term, "labelSelector"), &path.child("labelSelector"), errors);
     selector::validate(at(term, "namespaceSelector"), &path.child("namespaceSelector"), errors);
     for namespace in list(term, "namespaces").iter().filter_map(Value::as_str) {
-        check::all(namespace, names::dns1123_label(namespace), &path.child("namespace"), errors);
+        check::report_invalid(namespace, names::dns1123_label(namespace), &path.child("namespace"), errors);
     }
     label_keys(term, path, errors);
     let key = text(term, "topologyKey");
     if key.is_empty() {
         errors.push(FieldError::required(path.child("topologyKey"), "can not be empty"));
     }
-    check::all(key, names::qualified_name(key), &path.child("topologyKey"), errors);
+    check::report_invalid(key, names::qualified_name(key), &path.child("topologyKey"), errors);
 }
 
 /// The rules of a selector of nodes; PersistentVolumes have one, too.
@@ -222,10 +225,10 @@ pub(in crate::kinds) fn node_selector(selector: &Value, path: &FieldPath<'_>, er
     }
 }
 
-fn node_term(term: &Value, are_labels: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn node_term(term: &Value, check_values: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let expressions = path.child("matchExpressions");
     for (i, expression) in list(term, "matchExpressions").iter().enumerate() {
-        node_labels(expression, are_labels, &expressions.index(i), errors);
+        node_labels(expression, check_values, &expressions.index(i), errors);
     }
     let fields = path.child("matchFields");
     for (i, field) in list(term, "matchFields").iter().enumerate() {
@@ -234,32 +237,32 @@ fn node_term(term: &Value, are_labels: bool, path: &FieldPath<'_>, errors: &mut 
 }
 
 /// The rules of an expression about labels; `are_labels` is whether its values must be values of such.
-fn node_labels(expression: &Value, are_labels: bool, item: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn node_labels(expression: &Value, check_values: bool, item: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (values, at_values) = (list(expression, "values"), item.child("values"));
     match text(expression, "operator") {
         "In" | "NotIn" if values.is_empty() => {
-            let why = "must be specified when `operator` is 'In' or 'NotIn'";
-            errors.push(FieldError::required(at_values, why));
+            let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+            errors.push(FieldError::required(at_values, detail));
         }
         "Exists" | "DoesNotExist" if !values.is_empty() => {
-            let why = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
-            errors.push(FieldError::forbidden(at_values, why));
+            let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+            errors.push(FieldError::forbidden(at_values, detail));
         }
         "Gt" | "Lt" if values.len() != 1 => {
-            let why = "must be specified single value when `operator` is 'Lt' or 'Gt'";
-            errors.push(FieldError::required(at_values, why));
+            let detail = "must be specified single value when `operator` is 'Lt' or 'Gt'";
+            errors.push(FieldError::required(at_values, detail));
         }
         "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt" => {}
         other => {
-            let why = "not a valid selector operator";
-            errors.push(FieldError::invalid(item.child("operator"), other, why));
+            let detail = "not a valid selector operator";
+            errors.push(FieldError::invalid(item.child("operator"), other, detail));
         }
     }
     let key = text(expression, "key");
-    check::all(key, names::qualified_name(key), &item.child("key"), errors);
-    for (i, value) in values.iter().enumerate().filter(|_| are_labels) {
+    check::report_invalid(key, names::qualified_name(key), &item.child("key"), errors);
+    for (i, value) in values.iter().enumerate().filter(|_| check_values) {
         let value = value.as_str().unwrap_or_default();
-        check::all(value, names::label_value(value), &at_values.index(i), errors);
+        check::report_invalid(value, names::label_value(value), &at_values.index(i), errors);
     }
 }
 
@@ -268,13 +271,14 @@ fn node_field(field: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors) {
     match text(field, "operator") {
         "In" | "NotIn" => {
             if values.len() != 1 {
-                let why = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
-                errors.push(FieldError::required(at_values, why));
+                let detail =
+                    "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
+                errors.push(FieldError::required(at_values, detail));
             }
         }
         other => {
-            let why = "not a valid selector operator";
-            errors.push(FieldError::invalid(item.child("operator"), other, why));
+            let detail = "not a valid selector operator";
+            errors.push(FieldError::invalid(item.child("operator"), other, detail));
         }
     }
     let key = text(field, "key");
@@ -284,6 +288,6 @@ fn node_field(field: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     for (i, value) in values.iter().enumerate() {
         let value = value.as_str().unwrap_or_default();
-        check::all(value, names::dns1123_subdomain(value), &at_values.index(i), errors);
+        check::report_invalid(value, names::dns1123_subdomain(value), &at_values.index(i), errors);
     }
 }

@@ -16,9 +16,9 @@ const PROFILE_BYTES_MAX: usize = 4095;
 /// Finds what is wrong with the security context of a pod.
 pub(super) fn pod(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (context, path) = (at(spec, "securityContext"), path.child("securityContext"));
-    let shares_twice = flag(spec, "shareProcessNamespace") && flag(spec, "hostPID");
+    let has_pid_conflict = flag(spec, "shareProcessNamespace") && flag(spec, "hostPID");
     // Most contexts are empty.
-    if !shares_twice && context.as_object().is_none_or(Map::is_empty) {
+    if !has_pid_conflict && context.as_object().is_none_or(Map::is_empty) {
         return;
     }
     for name in ["fsGroup", "runAsUser", "runAsGroup"] {
@@ -27,13 +27,13 @@ pub(super) fn pod(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     let groups = path.child("supplementalGroups");
     for (i, id) in list(context, "supplementalGroups").iter().enumerate() {
         let id = id.as_i64().unwrap_or_default();
-        for why in names::in_range(id, 0, i64::from(i32::MAX)) {
-            errors.push(FieldError::invalid(groups.index(i), id, why));
+        for detail in names::in_range(id, 0, i64::from(i32::MAX)) {
+            errors.push(FieldError::invalid(groups.index(i), id, detail));
         }
     }
-    if shares_twice {
-        let why = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errors.push(FieldError::invalid(path.child("shareProcessNamespace"), true, why));
+    if has_pid_conflict {
+        let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
+        errors.push(FieldError::invalid(path.child("shareProcessNamespace"), true, detail));
     }
     sysctls(list(context, "sysctls"), spec, &path, errors);
     check::one_of(context, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], &path, errors);
@@ -50,16 +50,16 @@ pub(super) fn host_users(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     if at(spec, "hostUsers") != &Value::Bool(false) {
         return;
     }
-    let why = "when `hostUsers` is false";
+    let detail = "when `hostUsers` is false";
     // So spelt by kube-apiserver.
-    for (name, told) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
+    for (name, reported) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if flag(spec, name) {
-            errors.push(FieldError::forbidden(path.child(told), why));
+            errors.push(FieldError::forbidden(path.child(reported), detail));
         }
     }
-    containers::each(spec, path, &mut |container, path| {
+    containers::for_each(spec, path, &mut |container, path| {
         if !list(container, "volumeDevices").is_empty() {
-            errors.push(FieldError::forbidden(path.child("volumeDevices"), why));
+            errors.push(FieldError::forbidden(path.child("volumeDevices"), detail));
         }
     });
 }
@@ -74,19 +74,20 @@ pub(super) fn container(context: &Value, spec: &Value, path: &FieldPath<'_>, err
     }
     check::one_of(context, "procMount", &["Default", "Unmasked"], path, errors);
     if text(context, "procMount") == "Unmasked" && at(spec, "hostUsers") != &Value::Bool(false) {
-        let why = "`hostUsers` must be false to use `Unmasked`";
-        errors.push(FieldError::invalid(path.child("procMount"), "Unmasked", why));
+        let detail = "`hostUsers` must be false to use `Unmasked`";
+        errors.push(FieldError::invalid(path.child("procMount"), "Unmasked", detail));
     }
     seccomp(at(context, "seccompProfile"), &path.child("seccompProfile"), errors);
     if at(context, "allowPrivilegeEscalation") == &Value::Bool(false) {
         if flag(context, "privileged") {
-            let why = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
-            errors.push(FieldError::invalid(path, context.clone(), why));
+            let detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
+            errors.push(FieldError::invalid(path, context.clone(), detail));
         }
         let added = list(context, "capabilities.add").iter().filter(|added| **added == "CAP_SYS_ADMIN");
-        for _ in added.take(check::WHOLE_TOLD_MAX) {
-            let why = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-            errors.push(FieldError::invalid(path, context.clone(), why));
+        for _ in added.take(check::LARGE_ERRORS_MAX) {
+            let detail =
+                "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
+            errors.push(FieldError::invalid(path, context.clone(), detail));
         }
     }
     windows::options(context, path, errors);
@@ -94,13 +95,13 @@ pub(super) fn container(context: &Value, spec: &Value, path: &FieldPath<'_>, err
 }
 
 /// What a pod must have for itself, not share with its node, to change a setting of the kernel.
-fn shared(sysctl: &str) -> Option<&'static str> {
+fn sysctl_host_field(sysctl: &str) -> Option<&'static str> {
     // The parts of a name may lie between slashes, too.
     let name = sysctl.replace('/', ".");
-    let of_ipc = ["kernel.shm", "kernel.msg", "fs.mqueue."];
+    let ipc_prefixes = ["kernel.shm", "kernel.msg", "fs.mqueue."];
     if name.starts_with("net.") {
         Some("hostNetwork")
-    } else if name == "kernel.sem" || of_ipc.iter().any(|prefix| name.starts_with(prefix)) {
+    } else if name == "kernel.sem" || ipc_prefixes.iter().any(|prefix| name.starts_with(prefix)) {
         Some("hostIPC")
     } else {
         None
@@ -112,18 +113,18 @@ fn sysctls(all: &[Value], spec: &Value, path: &FieldPath<'_>, errors: &mut Field
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, sysctl) in all.iter().enumerate() {
         let item = path.index(i);
-        let (name, place) = (text(sysctl, "name"), item.child("name"));
+        let (name, at_field) = (text(sysctl, "name"), item.child("name"));
         if name.is_empty() {
-            errors.push(FieldError::required(place, ""));
+            errors.push(FieldError::required(at_field, ""));
         } else if !names::is_sysctl(name) {
-            let why = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
-            errors.push(FieldError::invalid(place, name, why));
+            let detail = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
+            errors.push(FieldError::invalid(at_field, name, detail));
         } else if seen.contains(&name) {
-            errors.push(FieldError::duplicate(place, name));
+            errors.push(FieldError::duplicate(at_field, name));
         }
-        if let Some(host) = shared(name).filter(|host| flag(spec, host)) {
-            let why = format!("may not be specified when '{host}' is true");
-            errors.push(FieldError::invalid(place, name, why));
+        if let Some(host) = sysctl_host_field(name).filter(|host| flag(spec, host)) {
+            let detail = format!("may not be specified when '{host}' is true");
+            errors.push(FieldError::invalid(at_field, name, detail));
         }
         seen.insert(name);
     }
@@ -135,8 +136,8 @@ fn seccomp(profile: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
     let (ty, local) = (text(profile, "type"), path.child("localhostProfile"));
     if ty.is_empty() {
-        let why = "type is required when seccompProfile is set";
-        errors.push(FieldError::required(path.child("type"), why));
+        let detail = "type is required when seccompProfile is set";
+        errors.push(FieldError::required(path.child("type"), detail));
     } else {
         check::one_of(profile, "type", &PROFILES, path, errors);
     }
@@ -146,8 +147,8 @@ fn seccomp(profile: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             errors.push(FieldError::required(local, "must be set when seccomp type is Localhost"));
         }
         (_, Some(_)) => {
-            let why = "can only be set when seccomp type is Localhost";
-            errors.push(FieldError::invalid(local, profile.clone(), why));
+            let detail = "can only be set when seccomp type is Localhost";
+            errors.push(FieldError::invalid(local, profile.clone(), detail));
         }
         (_, None) => {}
     }
@@ -161,8 +162,8 @@ fn app_armor(profile: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let name = text(profile, "localhostProfile");
     match text(profile, "type") {
         "" => {
-            let why = "type is required when appArmorProfile is set";
-            errors.push(FieldError::required(path.child("type"), why));
+            let detail = "type is required when appArmorProfile is set";
+            errors.push(FieldError::required(path.child("type"), detail));
         }
         "Localhost" => {
             if name.trim() != name {
@@ -176,8 +177,8 @@ fn app_armor(profile: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         }
         "RuntimeDefault" | "Unconfined" => {
             if has(profile, "localhostProfile") {
-                let why = "can only be set when AppArmor type is Localhost";
-                errors.push(FieldError::invalid(local, name, why));
+                let detail = "can only be set when AppArmor type is Localhost";
+                errors.push(FieldError::invalid(local, name, detail));
             }
         }
         other => errors.push(FieldError::not_supported(path.child("type"), other, &PROFILES)),

@@ -70,7 +70,12 @@ const REQUIRED: [(&str, &[&str]); 14] = [
 const PROJECTIONS: [&str; 4] = ["secret", "configMap", "downwardAPI", "serviceAccountToken"];
 
 /// Finds what is wrong with the source of this kind that a volume has.
-pub(in crate::kinds) fn source(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(in crate::kinds) fn volume_source(
+    kind: &str,
+    volume: &Value,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     // One is told under another name, as by kube-apiserver.
     let path = &path.child(if kind == "gcePersistentDisk" { "persistentDisk" } else { kind });
     let source = at(volume, kind);
@@ -81,8 +86,8 @@ pub(in crate::kinds) fn source(kind: &str, volume: &Value, path: &FieldPath<'_>,
         "emptyDir" => {
             let limit = at(source, "sizeLimit");
             if coracle_api::quantity::Quantity::from_value(limit).is_ok_and(|limit| limit.is_negative()) {
-                let why = "SizeLimit field must be a valid resource quantity";
-                errors.push(FieldError::forbidden(path.child("sizeLimit"), why));
+                let detail = "SizeLimit field must be a valid resource quantity";
+                errors.push(FieldError::forbidden(path.child("sizeLimit"), detail));
             }
         }
         "secret" => files(source, "secretName", path, errors),
@@ -99,8 +104,8 @@ pub(in crate::kinds) fn source(kind: &str, volume: &Value, path: &FieldPath<'_>,
         }
         "gitRepo" => check::descending_path(text(source, "directory"), &path.child("directory"), errors),
         "local" => {
-            let place = check::required(source, "path", path, errors);
-            check::no_backsteps(place, &path.child("path"), errors);
+            let location = check::required(source, "path", path, errors);
+            check::no_backsteps(location, &path.child("path"), errors);
         }
         "downwardAPI" => {
             check::file_mode(source, "defaultMode", path, errors);
@@ -137,19 +142,19 @@ fn file(item: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 fn host_path(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let place = check::required(source, "path", path, errors);
-    if place.is_empty() {
+    let location = check::required(source, "path", path, errors);
+    if location.is_empty() {
         return;
     }
-    check::no_backsteps(place, &path.child("path"), errors);
+    check::no_backsteps(location, &path.child("path"), errors);
     check::one_of(source, "type", &HOST_PATH_TYPES, path, errors);
 }
 
 fn nfs(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     check::required(source, "server", path, errors);
-    let place = check::required(source, "path", path, errors);
-    if !place.starts_with('/') {
-        errors.push(FieldError::invalid(path.child("path"), place, "must be an absolute path"));
+    let location = check::required(source, "path", path, errors);
+    if !location.starts_with('/') {
+        errors.push(FieldError::invalid(path.child("path"), location, "must be an absolute path"));
     }
 }
 
@@ -162,8 +167,8 @@ fn downward_file(file: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         (false, is_alone) => {
             field_reference(field, &VOLUME_FIELDS, &path.child("fieldRef"), errors);
             if !is_alone {
-                let why = "fieldRef and resourceFieldRef can not be specified simultaneously";
-                errors.push(FieldError::invalid(path, "resource", why));
+                let detail = "fieldRef and resourceFieldRef can not be specified simultaneously";
+                errors.push(FieldError::invalid(path, "resource", detail));
             }
         }
         (true, false) => resource_reference(resource, true, &path.child("resourceFieldRef"), errors),
@@ -178,10 +183,10 @@ fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let sources = path.child("sources");
     let mut taken: HashSet<&str> = HashSet::new();
     for (i, part) in list(source, "sources").iter().enumerate() {
-        let place = sources.index(i);
+        let location = sources.index(i);
         let given = present_fields(part, &PROJECTIONS);
         for kind in &given {
-            let (source, here) = (at(part, kind), place.child(kind));
+            let (source, here) = (at(part, kind), location.child(kind));
             if *kind == "serviceAccountToken" {
                 token(source, path, &here, errors);
             } else {
@@ -189,7 +194,8 @@ fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             }
         }
         if given.len() > 1 {
-            errors.push(FieldError::forbidden(place, "may not specify more than 1 volume type per source"));
+            errors
+                .push(FieldError::forbidden(location, "may not specify more than 1 volume type per source"));
         }
     }
 }
@@ -228,7 +234,7 @@ fn projection<'a>(
 /// What is wrong with the file of a token is told of the volume, as by kube-apiserver.
 fn token(source: &Value, volume: &FieldPath<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(seconds) = int(source, "expirationSeconds") {
-        check::token_life(seconds, &path.child("expirationSeconds"), errors);
+        check::token_lifetime(seconds, &path.child("expirationSeconds"), errors);
     }
     let target = check::required(source, "path", volume, errors);
     check::unreserved_path(target, &volume.child("path"), errors);

@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Map, Value};
 
-use super::containers::{self, Scope};
+use super::containers::{self, PodContext};
 use super::{env, profiles, resources, scheduling, security, volumes, windows};
 use crate::view::{at, flag, int, list, map, text};
 use crate::{check, metadata};
@@ -16,12 +16,12 @@ const SEARCHES_MAX: usize = 32;
 const SEARCH_BYTES_MAX: usize = 2048;
 
 /// A field and the rule of the name in it.
-type Named = (&'static str, fn(&str) -> Vec<String>);
+type NameField = (&'static str, fn(&str) -> Vec<String>);
 
-const PLACES: [Named; 2] =
+const REFERENCES: [NameField; 2] =
     [("serviceAccountName", names::dns1123_subdomain), ("nodeName", names::dns1123_subdomain)];
-const HOST_NAMES: [Named; 2] = [("hostname", names::dns1123_label), ("subdomain", names::dns1123_label)];
-const CLASSES: [Named; 2] =
+const HOST_NAMES: [NameField; 2] = [("hostname", names::dns1123_label), ("subdomain", names::dns1123_label)];
+const CLASSES: [NameField; 2] =
     [("priorityClassName", names::dns1123_subdomain), ("runtimeClassName", names::dns1123_subdomain)];
 
 /// Finds what is wrong with some fields of a spec.
@@ -40,16 +40,18 @@ const RULES: [(&[&str], Rule); 20] = [
     (&["dnsPolicy", "dnsConfig"], dns),
     (&["readinessGates"], scheduling::readiness_gates),
     (&["schedulingGates"], scheduling::gates),
-    (&["topologySpreadConstraints"], scheduling::spread),
+    (&["topologySpreadConstraints"], scheduling::topology_spread),
     (CONTAINERS, windows::host_process),
     (&["hostUsers"], security::host_users),
-    (&["hostnameOverride"], host_name),
-    (&["serviceAccountName", "nodeName"], |spec, path, errors| named(spec, &PLACES, path, errors)),
+    (&["hostnameOverride"], hostname_override),
+    (&["serviceAccountName", "nodeName"], |spec, path, errors| name_fields(spec, &REFERENCES, path, errors)),
     (&["activeDeadlineSeconds"], deadline),
-    (&["hostname", "subdomain"], |spec, path, errors| named(spec, &HOST_NAMES, path, errors)),
+    (&["hostname", "subdomain"], |spec, path, errors| name_fields(spec, &HOST_NAMES, path, errors)),
     (&["tolerations"], scheduling::tolerations),
     (&["hostAliases"], aliases),
-    (&["priorityClassName", "runtimeClassName"], |spec, path, errors| named(spec, &CLASSES, path, errors)),
+    (&["priorityClassName", "runtimeClassName"], |spec, path, errors| {
+        name_fields(spec, &CLASSES, path, errors)
+    }),
     (&["preemptionPolicy"], |spec, path, errors| {
         check::one_of(spec, "preemptionPolicy", &["PreemptLowerPriority", "Never"], path, errors);
     }),
@@ -85,35 +87,35 @@ pub(in crate::kinds) fn validate_spec(
 ) {
     let volumes = volumes::validate(spec, path, errors);
     let claims = resources::pod_claims(spec, path, errors);
-    containers::validate(Scope { spec, volumes: &volumes, claims: &claims }, path, errors);
+    containers::validate(PodContext { spec, volumes: &volumes, claims: &claims }, path, errors);
     resources::pod(spec, &claims, path, errors);
     containers::host_network(spec, owner == Owner::Pod, path, errors);
-    check::enumerated(spec, "restartPolicy", &["Always", "OnFailure", "Never"], path, errors);
+    check::required_one_of(spec, "restartPolicy", &["Always", "OnFailure", "Never"], path, errors);
     let policies = ["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
-    check::enumerated(spec, "dnsPolicy", &policies, path, errors);
+    check::required_one_of(spec, "dnsPolicy", &policies, path, errors);
     let fields: Vec<&str> = spec.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
-    for (_, rule) in RULES.iter().filter(|(about, _)| about.iter().any(|name| fields.contains(name))) {
+    for (_, rule) in RULES.iter().filter(|(triggers, _)| triggers.iter().any(|name| fields.contains(name))) {
         rule(spec, path, errors);
     }
 }
 
 /// The name that a pod's processes see as their host's, where it is to be another than the pod's.
-fn host_name(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn hostname_override(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(name) = at(spec, "hostnameOverride").as_str() else { return };
-    let place = path.child("hostnameOverride");
+    let at_field = path.child("hostnameOverride");
     for other in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|other| flag(spec, other)) {
-        errors.push(FieldError::forbidden(place, format!("may not be specified when {other} is true")));
+        errors.push(FieldError::forbidden(at_field, format!("may not be specified when {other} is true")));
     }
     if name.len() > HOST_NAME_BYTES_MAX {
-        errors.push(FieldError::too_long(place, HOST_NAME_BYTES_MAX));
+        errors.push(FieldError::too_long(at_field, HOST_NAME_BYTES_MAX));
     }
-    check::all(name, names::dns1123_subdomain(name), &place, errors);
+    check::report_invalid(name, names::dns1123_subdomain(name), &at_field, errors);
 }
 
 /// The rules of a pod itself, on top of those of its spec; templates are older than these rules.
 pub(super) fn validate_pod_only(object: &Value, errors: &mut FieldErrors) {
     let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-    volumes::own_claims(object, &path, errors);
+    volumes::ephemeral_claims(object, &path, errors);
     volumes::tokens(spec, &path, errors);
     for kind in ["containers", "initContainers"] {
         let lists = path.child(kind);
@@ -124,16 +126,16 @@ pub(super) fn validate_pod_only(object: &Value, errors: &mut FieldErrors) {
 }
 
 /// The rules of a new pod.
-pub(super) fn validate_new(object: &Value, errors: &mut FieldErrors) {
+pub(super) fn validate_create(object: &Value, errors: &mut FieldErrors) {
     let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
     if !list(spec, "ephemeralContainers").is_empty() {
         errors.push(FieldError::forbidden(path.child("ephemeralContainers"), "cannot be set on create"));
     }
     if !text(spec, "nodeName").is_empty() && !list(spec, "schedulingGates").is_empty() {
-        let why = "cannot be set until all schedulingGates have been cleared";
-        errors.push(FieldError::forbidden(path.child("nodeName"), why));
+        let detail = "cannot be set until all schedulingGates have been cleared";
+        errors.push(FieldError::forbidden(path.child("nodeName"), detail));
     }
-    profiles::contradictions(object, errors);
+    profiles::validate_fields_match(object, errors);
 }
 
 /// The rules of annotations that mean something for pods; `path` is where the annotations are.
@@ -148,35 +150,35 @@ pub(in crate::kinds) fn annotations(
     if let Some(value) = annotation(super::MIRROR)
         && text(spec, "nodeName").is_empty()
     {
-        let why = "must set spec.nodeName if mirror pod annotation is set";
-        errors.push(FieldError::invalid(path.key(super::MIRROR), value, why));
+        let detail = "must set spec.nodeName if mirror pod annotation is set";
+        errors.push(FieldError::invalid(path.key(super::MIRROR), value, detail));
     }
     if let Some(Err(error)) = annotation(TOLERATIONS).map(serde_json::from_str::<Vec<Map<String, Value>>>) {
         errors.push(FieldError::invalid(path, TOLERATIONS, error.to_string()));
     }
     if let Some(value) = annotation(DELETION_COST) {
-        let begins_well =
+        let is_canonical =
             value == "0" || value.starts_with(['-', '1', '2', '3', '4', '5', '6', '7', '8', '9']);
-        if !begins_well || value.parse::<i32>().is_err() {
+        if !is_canonical || value.parse::<i32>().is_err() {
             errors.push(FieldError::invalid(path.key(DELETION_COST), value, "must be a 32bit integer"));
         }
     }
     profiles::validate(metadata, spec, path, errors);
 }
 
-fn named(spec: &Value, fields: &[Named], path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn name_fields(spec: &Value, fields: &[NameField], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (name, rule) in fields {
         let value = text(spec, name);
         if !value.is_empty() {
-            check::all(value, rule(value), &path.child(name), errors);
+            check::report_invalid(value, rule(value), &path.child(name), errors);
         }
     }
 }
 
 fn deadline(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(deadline) = int(spec, "activeDeadlineSeconds") {
-        for why in names::in_range(deadline, 1, i64::from(i32::MAX)) {
-            errors.push(FieldError::invalid(path.child("activeDeadlineSeconds"), deadline, why));
+        for detail in names::in_range(deadline, 1, i64::from(i32::MAX)) {
+            errors.push(FieldError::invalid(path.child("activeDeadlineSeconds"), deadline, detail));
         }
     }
 }
@@ -186,11 +188,11 @@ fn aliases(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, alias) in list(spec, "hostAliases").iter().enumerate() {
         let item = path.index(i);
         let ip = text(alias, "ip");
-        check::all(ip, names::ip(ip), &item.child("ip"), errors);
+        check::report_invalid(ip, names::ip(ip), &item.child("ip"), errors);
         let hostnames = item.child("hostnames");
         for (j, name) in list(alias, "hostnames").iter().enumerate() {
             let name = name.as_str().unwrap_or_default();
-            check::all(name, names::dns1123_subdomain(name), &hostnames.index(j), errors);
+            check::report_invalid(name, names::dns1123_subdomain(name), &hostnames.index(j), errors);
         }
     }
 }
@@ -200,25 +202,25 @@ fn dns(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let needs_config = text(spec, "dnsPolicy") == "None";
     if config.is_null() {
         if needs_config {
-            let why = "must provide `dnsConfig` when `dnsPolicy` is None";
-            errors.push(FieldError::required(path, why));
+            let detail = "must provide `dnsConfig` when `dnsPolicy` is None";
+            errors.push(FieldError::required(path, detail));
         }
         return;
     }
     let servers = list(config, "nameservers");
     let at_servers = path.child("nameservers");
     if needs_config && servers.is_empty() {
-        let why = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-        errors.push(FieldError::required(at_servers, why));
+        let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
+        errors.push(FieldError::required(at_servers, detail));
         return;
     }
     if servers.len() > NAMESERVERS_MAX {
-        let why = format!("must not have more than {NAMESERVERS_MAX} nameservers");
-        errors.push(FieldError::invalid(at_servers, at(config, "nameservers").clone(), why));
+        let detail = format!("must not have more than {NAMESERVERS_MAX} nameservers");
+        errors.push(FieldError::invalid(at_servers, at(config, "nameservers").clone(), detail));
     }
     for (i, server) in servers.iter().enumerate() {
         let server = server.as_str().unwrap_or_default();
-        check::all(server, names::ip(server), &at_servers.index(i), errors);
+        check::report_invalid(server, names::ip(server), &at_servers.index(i), errors);
     }
     searches(config, &path.child("searches"), errors);
     let options = path.child("options");
@@ -233,17 +235,17 @@ fn searches(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let all: Vec<&str> = list(config, "searches").iter().filter_map(Value::as_str).collect();
     let bytes = all.iter().map(|search| search.len() + 1).sum::<usize>().saturating_sub(1);
     if all.len() > SEARCHES_MAX {
-        let why = format!("must not have more than {SEARCHES_MAX} search paths");
-        errors.push(FieldError::invalid(path, at(config, "searches").clone(), why));
+        let detail = format!("must not have more than {SEARCHES_MAX} search paths");
+        errors.push(FieldError::invalid(path, at(config, "searches").clone(), detail));
     }
     if bytes > SEARCH_BYTES_MAX {
-        let why = format!(
+        let detail = format!(
             "must not have more than {SEARCH_BYTES_MAX} characters (including spaces) in the search list"
         );
-        errors.push(FieldError::invalid(path, at(config, "searches").clone(), why));
+        errors.push(FieldError::invalid(path, at(config, "searches").clone(), detail));
     }
     for (i, search) in all.iter().enumerate() {
-        check::all(search, names::search_domain(search), &path.index(i), errors);
+        check::report_invalid(search, names::search_domain(search), &path.index(i), errors);
     }
 }
 
@@ -282,11 +284,11 @@ mod tests {
             rule(spec, &FieldPath::new("spec"), &mut errors);
             errors
         };
-        for (about, rule) in RULES {
-            assert!(!faults(rule, &wrong).is_empty(), "{about:?}");
+        for (triggers, rule) in RULES {
+            assert!(!faults(rule, &wrong).is_empty(), "{triggers:?}");
             let mut others = wrong.clone();
-            others.as_object_mut().unwrap().retain(|name, _| !about.contains(&name.as_str()));
-            assert_eq!(faults(rule, &others), FieldErrors::new(), "{about:?}");
+            others.as_object_mut().unwrap().retain(|name, _| !triggers.contains(&name.as_str()));
+            assert_eq!(faults(rule, &others), FieldErrors::new(), "{triggers:?}");
         }
     }
 }

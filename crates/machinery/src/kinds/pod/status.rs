@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use crate::check;
-use crate::view::{at, has, int, keep, list, list_mut, object_mut, set_default, text};
+use crate::view::{at, has, int, list, list_mut, object_mut, restore_field, set_default, text};
 
 const NOT_NEGATIVE: &str = "must be a non-negative integer";
 /// How a device may be.
@@ -32,7 +32,7 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
         }
     }
     if let Some(metadata) = new.get_mut("metadata") {
-        keep(metadata, at(old, "metadata"), "ownerReferences");
+        restore_field(metadata, at(old, "metadata"), "ownerReferences");
     }
 }
 
@@ -49,14 +49,14 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     conditions(status, &path, errors);
     let nominated = text(status, "nominatedNodeName");
     if !nominated.is_empty() && nominated != text(before, "nominatedNodeName") {
-        let place = path.child("nominatedNodeName");
-        check::all(nominated, names::dns1123_subdomain(nominated), &place, errors);
+        let at_field = path.child("nominatedNodeName");
+        check::report_invalid(nominated, names::dns1123_subdomain(nominated), &at_field, errors);
         if !text(old, "spec.nodeName").is_empty() {
-            let why = "may not be set on pods that are already bound to a node";
-            errors.push(FieldError::forbidden(place, why));
+            let detail = "may not be set on pods that are already bound to a node";
+            errors.push(FieldError::forbidden(at_field, detail));
         }
     }
-    seen(status, &path, errors);
+    observed_generation(status, &path, errors);
     check::immutable(new, old, "status.qosClass", errors);
     if !may_restart_all(old) {
         for (kind, own) in [
@@ -64,12 +64,12 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
             ("initContainerStatuses", "initContainers"),
             ("ephemeralContainerStatuses", "ephemeralContainers"),
         ] {
-            ends(list(status, kind), list(before, kind), (kind, own), at(old, "spec"), errors);
+            state_transitions(list(status, kind), list(before, kind), (kind, own), at(old, "spec"), errors);
         }
     }
     claims(new, &path.child("resourceClaimStatuses"), errors);
-    let (first, alone) = (list(status, "hostIPs").first(), text(status, "hostIP"));
-    if let Some(ip) = first.map(|first| text(first, "ip")).filter(|ip| *ip != alone) {
+    let (first, host_ip) = (list(status, "hostIPs").first(), text(status, "hostIP"));
+    if let Some(ip) = first.map(|first| text(first, "ip")).filter(|ip| *ip != host_ip) {
         errors.push(FieldError::invalid("status.hostIPs[0].ip", ip, "must be equal to `hostIP`"));
     }
     for name in ["podIPs", "hostIPs"] {
@@ -82,14 +82,14 @@ fn conditions(status: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("conditions");
     for (i, condition) in list(status, "conditions").iter().enumerate() {
         let (item, ty) = (path.index(i), text(condition, "type"));
-        seen(condition, &item, errors);
+        observed_generation(condition, &item, errors);
         // So spelt by kube-apiserver.
-        check::all(ty, names::qualified_name(ty), &item.child("Type"), errors);
+        check::report_invalid(ty, names::qualified_name(ty), &item.child("Type"), errors);
     }
 }
 
 /// The generation that something was said of.
-fn seen(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn observed_generation(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(generation) = int(owner, "observedGeneration").filter(|generation| *generation < 0) {
         errors.push(FieldError::invalid(path.child("observedGeneration"), generation, NOT_NEGATIVE));
     }
@@ -98,19 +98,19 @@ fn seen(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 /// What became of the pod's resource claims.
 fn claims(new: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let known = by_name(list(new, "spec.resourceClaims"), "name");
-    let mut told: HashSet<&str> = HashSet::new();
+    let mut reported: HashSet<&str> = HashSet::new();
     for (i, status) in list(new, "status.resourceClaimStatuses").iter().enumerate() {
         let (item, name) = (path.index(i), text(status, "name"));
-        let place = item.child("name");
+        let at_field = item.child("name");
         if !known.contains_key(name) {
-            let why = "must match the name of an entry in `spec.resourceClaims`";
-            errors.push(FieldError::invalid(place, name, why));
+            let detail = "must match the name of an entry in `spec.resourceClaims`";
+            errors.push(FieldError::invalid(at_field, name, detail));
         }
-        if !told.insert(name) {
-            errors.push(FieldError::duplicate(place, name));
+        if !reported.insert(name) {
+            errors.push(FieldError::duplicate(at_field, name));
         }
         if let Some(claim) = at(status, "resourceClaimName").as_str() {
-            check::all(claim, names::dns1123_subdomain(claim), &place, errors);
+            check::report_invalid(claim, names::dns1123_subdomain(claim), &at_field, errors);
         }
     }
 }
@@ -123,54 +123,59 @@ fn devices(new: &Value, errors: &mut FieldErrors) {
         for (i, status) in list(at(new, "status"), kind).iter().enumerate() {
             let item = path.index(i);
             let container = containers.get(text(status, "name"));
-            let place = item.child("allocatedResourcesStatus");
+            let at_field = item.child("allocatedResourcesStatus");
             for (j, devices) in list(status, "allocatedResourcesStatus").iter().enumerate() {
-                let item = place.index(j);
+                let item = at_field.index(j);
                 if let Some(container) = container {
-                    asked(text(devices, "name"), at(container, "resources"), &item.child("name"), errors);
+                    requested_resource(
+                        text(devices, "name"),
+                        at(container, "resources"),
+                        &item.child("name"),
+                        errors,
+                    );
                 }
-                healths(devices, &item.child("resources"), errors);
+                device_health(devices, &item.child("resources"), errors);
             }
         }
     }
     let path = status.child("ephemeralContainerStatuses");
     for (i, status) in list(new, "status.ephemeralContainerStatuses").iter().enumerate() {
         if has(status, "allocatedResourcesStatus") {
-            let place = path.index(i);
-            let why = "must not be specified in container status";
-            errors.push(FieldError::forbidden(place.child("allocatedResourcesStatus"), why));
+            let at_field = path.index(i);
+            let detail = "must not be specified in container status";
+            errors.push(FieldError::forbidden(at_field.child("allocatedResourcesStatus"), detail));
         }
     }
 }
 
-fn asked(name: &str, resources: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (is_known, why) = match name.strip_prefix("claim:") {
-        Some(wanted) => {
+fn requested_resource(name: &str, resources: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let (is_known, detail) = match name.strip_prefix("claim:") {
+        Some(reference) => {
             let is_it = |claim: &Value| match (text(claim, "name"), text(claim, "request")) {
-                (name, "") => wanted == name,
-                (name, request) => wanted.split_once('/') == Some((name, request)),
+                (name, "") => reference == name,
+                (name, request) => reference.split_once('/') == Some((name, request)),
             };
-            let why = "must match one of the container's resource claims in a format 'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty";
-            (list(resources, "claims").iter().any(is_it), why)
+            let detail = "must match one of the container's resource claims in a format 'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty";
+            (list(resources, "claims").iter().any(is_it), detail)
         }
         None => {
-            let is_asked = at(resources, "requests").get(name).is_some();
-            (is_asked, "must match one of the container's resource requests")
+            let is_requested = at(resources, "requests").get(name).is_some();
+            (is_requested, "must match one of the container's resource requests")
         }
     };
     if !is_known {
-        errors.push(FieldError::invalid(path, name, why));
+        errors.push(FieldError::invalid(path, name, detail));
     }
 }
 
-fn healths(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let mut told: HashSet<&str> = HashSet::new();
+fn device_health(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let mut reported: HashSet<&str> = HashSet::new();
     for (i, device) in list(devices, "resources").iter().enumerate() {
         let (item, health, id) = (path.index(i), text(device, "health"), text(device, "resourceID"));
         if !HEALTHS.contains(&health) {
             errors.push(FieldError::not_supported(item.child("health"), health, &HEALTHS));
         }
-        if !told.insert(id) {
+        if !reported.insert(id) {
             errors.push(FieldError::duplicate(item.child("resourceID"), id));
         }
     }
@@ -178,19 +183,25 @@ fn healths(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 /// A container that has ended and is not restarted does not come back to life. `kind` names the list of statuses
 /// that `new` and `old` are, `own` that of the spec's containers.
-fn ends(new: &[Value], old: &[Value], (kind, own): (&str, &str), spec: &Value, errors: &mut FieldErrors) {
-    let has_ended = |container: &Value| !at(container, "state.terminated").is_null();
-    if !old.iter().any(has_ended) {
+fn state_transitions(
+    new: &[Value],
+    old: &[Value],
+    (kind, own): (&str, &str),
+    spec: &Value,
+    errors: &mut FieldErrors,
+) {
+    let is_terminated = |container: &Value| !at(container, "state.terminated").is_null();
+    if !old.iter().any(is_terminated) {
         return;
     }
     let status = FieldPath::new("status");
     let path = status.child(kind);
     let containers = by_name(list(spec, own), "name");
-    let mut living: HashMap<&str, usize> = HashMap::new();
-    for after in new.iter().filter(|after| !has_ended(after)) {
-        *living.entry(text(after, "name")).or_default() += 1;
+    let mut not_terminated: HashMap<&str, usize> = HashMap::new();
+    for after in new.iter().filter(|after| !is_terminated(after)) {
+        *not_terminated.entry(text(after, "name")).or_default() += 1;
     }
-    for (i, before) in old.iter().enumerate().filter(|(_, before)| has_ended(before)) {
+    for (i, before) in old.iter().enumerate().filter(|(_, before)| is_terminated(before)) {
         let name = text(before, "name");
         let container = containers.get(name);
         let own = container.map(|container| text(container, "restartPolicy")).unwrap_or_default();
@@ -203,14 +214,14 @@ fn ends(new: &[Value], old: &[Value], (kind, own): (&str, &str), spec: &Value, e
         let may_restart = match policy {
             "Always" => true,
             "OnFailure" if exit_code != 0 => true,
-            _ => container.is_some_and(|container| meets_rule(container, exit_code)),
+            _ => container.is_some_and(|container| matches_restart_rule(container, exit_code)),
         };
         if may_restart {
             continue;
         }
-        for _ in 0..living.get(name).copied().unwrap_or_default().min(check::WHOLE_TOLD_MAX) {
-            let why = "may not be transitioned to non-terminated state";
-            errors.push(FieldError::forbidden(path.index(i).child("state"), why));
+        for _ in 0..not_terminated.get(name).copied().unwrap_or_default().min(check::LARGE_ERRORS_MAX) {
+            let detail = "may not be transitioned to non-terminated state";
+            errors.push(FieldError::forbidden(path.index(i).child("state"), detail));
         }
     }
 }
@@ -223,7 +234,7 @@ fn may_restart_all(pod: &Value) -> bool {
 }
 
 /// Whether one of the container's own rules restarts it after this exit code.
-fn meets_rule(container: &Value, exit_code: i64) -> bool {
+fn matches_restart_rule(container: &Value, exit_code: i64) -> bool {
     list(container, "restartPolicyRules").iter().any(|rule| {
         let codes = at(rule, "exitCodes");
         let listed = list(codes, "values").iter().any(|value| value.as_i64() == Some(exit_code));
@@ -239,15 +250,15 @@ fn meets_rule(container: &Value, exit_code: i64) -> bool {
 fn addresses(status: &Value, old: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child(name);
     let all = ips(status, name);
-    let kept: HashSet<&str> = ips(old, name).into_iter().collect();
+    let existing: HashSet<&str> = ips(old, name).into_iter().collect();
     for (i, ip) in all.iter().enumerate() {
-        check::ip(ip, &kept, &path.index(i), errors);
+        check::ip(ip, &existing, &path.index(i), errors);
     }
     let is_v6 = |ip: &&&str| ip.contains(':');
     let (six, four) = (all.iter().filter(is_v6).count(), all.iter().filter(|ip| !is_v6(ip)).count());
     if six > 1 || four > 1 {
-        let why = "may specify no more than one IP for each IP family";
-        errors.push(FieldError::invalid(path, at(status, name).clone(), why));
+        let detail = "may specify no more than one IP for each IP family";
+        errors.push(FieldError::invalid(path, at(status, name).clone(), detail));
     }
 }
 

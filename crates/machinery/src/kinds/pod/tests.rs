@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::kinds::{
-    create, update_part, update_status, validate_create, validate_part, validate_status, validate_update,
+    create, update_status, update_subresource, validate_create, validate_status, validate_subresource,
+    validate_update,
 };
 use coracle_api::schema::Schema;
 use coracle_api::{Resource, resource, schema};
@@ -13,14 +14,14 @@ fn row() -> &'static Resource {
     resource::find("", "v1", "pods").unwrap()
 }
 
-fn of_pods() -> &'static Schema {
+fn pod_schema() -> &'static Schema {
     schema::builtin("io.k8s.api.core.v1.Pod").unwrap()
 }
 
 fn made(spec: Value) -> Value {
     let mut pod = json!({"metadata": {"name": "p", "namespace": "d"}, "spec": spec});
-    crate::defaults::apply(&mut pod, of_pods());
-    create(&Pod, of_pods(), &mut pod);
+    crate::defaults::apply(&mut pod, pod_schema());
+    create(&Pod, pod_schema(), &mut pod);
     pod
 }
 
@@ -217,17 +218,17 @@ fn ephemeral_containers_are_only_added() {
         let mut new = old.clone();
         new["spec"]["ephemeralContainers"] = list;
         new["spec"]["activeDeadlineSeconds"] = json!(9);
-        update_part(&Pod, of_pods(), "ephemeralcontainers", &mut new, old);
-        let errors = validate_part(&Pod, row(), "ephemeralcontainers", &new, old);
+        update_subresource(&Pod, pod_schema(), "ephemeralcontainers", &mut new, old);
+        let errors = validate_subresource(&Pod, row(), "ephemeralcontainers", &new, old);
         (errors.into_iter().map(|e| e.path).collect::<Vec<_>>(), new)
     };
     let (errors, new) = change(&old, json!([{"name": "debug", "image": "x:1", "targetContainerName": "a"}]));
     assert!(errors.is_empty(), "{errors:?}");
     assert_eq!((meta::generation(&new), new["spec"].get("activeDeadlineSeconds")), (2, None));
     assert_eq!(new["spec"]["ephemeralContainers"][0]["imagePullPolicy"], "IfNotPresent");
-    let place = "spec.ephemeralContainers";
-    assert_eq!(change(&new, Value::Null).0, [place]);
-    assert_eq!(change(&new, json!([{"name": "debug", "image": "x:2"}])).0, [place]);
+    let at_field = "spec.ephemeralContainers";
+    assert_eq!(change(&new, Value::Null).0, [at_field]);
+    assert_eq!(change(&new, json!([{"name": "debug", "image": "x:2"}])).0, [at_field]);
     let ports = json!([{"name": "e", "image": "x:1", "ports": [{"containerPort": 80}]}]);
     assert_eq!(change(&old, ports).0, ["spec.ephemeralContainers[0].ports"]);
 }
@@ -240,9 +241,9 @@ fn resizes_keep_the_class_and_what_was_limited() {
         let mut new = old.clone();
         new["spec"]["containers"][0]["resources"] = resources;
         new["spec"]["containers"][0]["image"] = json!("y");
-        update_part(&Pod, of_pods(), "resize", &mut new, &old);
+        update_subresource(&Pod, pod_schema(), "resize", &mut new, &old);
         assert_eq!(new["spec"]["containers"][0]["image"], "x:1");
-        let errors = validate_part(&Pod, row(), "resize", &new, &old);
+        let errors = validate_subresource(&Pod, row(), "resize", &new, &old);
         errors.into_iter().map(|e| e.path).collect::<Vec<_>>()
     };
     let item = |name: &str| vec![format!("spec.containers[0].resources{name}")];
@@ -259,9 +260,9 @@ fn a_status_is_whole_and_sound() {
     let change = |status: Value| {
         let mut new = old.clone();
         new["status"] = status;
-        crate::defaults::apply(&mut new, of_pods());
+        crate::defaults::apply(&mut new, pod_schema());
         Pod.default(&mut new);
-        update_status(&Pod, of_pods(), &mut new, &old);
+        update_status(&Pod, pod_schema(), &mut new, &old);
         let errors = validate_status(&Pod, row(), &new, &old);
         (errors.into_iter().map(|e| e.path).collect::<Vec<_>>(), new["status"].clone())
     };

@@ -12,7 +12,7 @@ use super::scheduling;
 use crate::check;
 use crate::view::{at, entries, get_mut, has, int, list, list_mut, map, object_mut, text};
 
-const WHY: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
+const IMMUTABLE_SPEC: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 /// Finds changes that may not be made.
@@ -21,15 +21,15 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let (new, old) = (at(new, "spec"), at(old, "spec"));
     let path = FieldPath::new("spec");
     for kind in ["containers", "initContainers"] {
-        let place = path.child(kind);
+        let at_field = path.child(kind);
         if list(new, kind).len() != list(old, kind).len() {
-            let why = "pod updates may not add or remove containers";
-            errors.push(FieldError::forbidden(place, why));
+            let detail = "pod updates may not add or remove containers";
+            errors.push(FieldError::forbidden(at_field, detail));
             return;
         }
         for (i, container) in list(new, kind).iter().enumerate() {
-            check::required(container, "image", &place.index(i), errors);
-            trimmed_image(container, &place.index(i), errors);
+            check::required(container, "image", &at_field.index(i), errors);
+            trimmed_image(container, &at_field.index(i), errors);
         }
     }
     if !deadline(new, old, &path, errors) {
@@ -45,7 +45,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
         placement(&mut munged, old, &path, errors);
     }
     if without_mutable(munged, old) != without_mutable(old.clone(), old) {
-        errors.push(FieldError::forbidden(path, WHY));
+        errors.push(FieldError::forbidden(path, IMMUTABLE_SPEC));
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn annotations(new: &Value, old: &Value, errors: &mut FieldErrors) {
 fn deadline(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
     let path = path.child("activeDeadlineSeconds");
     let (after, before) = (int(new, "activeDeadlineSeconds"), int(old, "activeDeadlineSeconds"));
-    let (value, why) = match (after, before) {
+    let (value, detail) = match (after, before) {
         (Some(after), _) if !(0..=i64::from(i32::MAX)).contains(&after) => {
             (after, "must be between 0 and 2147483647, inclusive")
         }
@@ -86,13 +86,13 @@ fn deadline(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
             (after, "must be less than or equal to previous value")
         }
         (None, Some(_)) => {
-            let why = "must not update from a positive integer to nil value";
-            errors.push(FieldError::invalid(path, Value::Null, why));
+            let detail = "must not update from a positive integer to nil value";
+            errors.push(FieldError::invalid(path, Value::Null, detail));
             return true;
         }
         _ => return true,
     };
-    errors.push(FieldError::invalid(path, value, why));
+    errors.push(FieldError::invalid(path, value, detail));
     false
 }
 
@@ -107,8 +107,8 @@ fn tolerations(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Fiel
     let kept: HashSet<Value> = list(new, "tolerations").iter().map(without_seconds).collect();
     for toleration in list(old, "tolerations") {
         if !kept.contains(&without_seconds(toleration)) {
-            let why = "existing toleration can not be modified except its tolerationSeconds";
-            errors.push(FieldError::forbidden(path.child("tolerations"), why));
+            let detail = "existing toleration can not be modified except its tolerationSeconds";
+            errors.push(FieldError::forbidden(path.child("tolerations"), detail));
             return;
         }
     }
@@ -121,8 +121,8 @@ fn gates(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldError
     for (i, gate) in list(new, "schedulingGates").iter().enumerate() {
         let name = text(gate, "name");
         if !stored.contains(&name) {
-            let why = format!("only deletion is allowed, but found new scheduling gate '{name}'");
-            errors.push(FieldError::forbidden(path.index(i).child("name"), why));
+            let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
+            errors.push(FieldError::forbidden(path.index(i).child("name"), detail));
         }
     }
 }
@@ -133,10 +133,10 @@ fn placement(new: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Fi
     let (after, before) = (at(new, "nodeSelector"), at(old, "nodeSelector"));
     let kept = map(old, "nodeSelector").is_none_or(|old| old.iter().all(|(k, v)| after.get(k) == Some(v)));
     if after != before && !kept {
-        let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
-        errors.push(FieldError::invalid(path.child("nodeSelector"), after.clone(), why));
+        let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+        errors.push(FieldError::invalid(path.child("nodeSelector"), after.clone(), detail));
     }
-    crate::view::keep(new, old, "nodeSelector");
+    crate::view::restore_field(new, old, "nodeSelector");
     let affinity = path.child("affinity");
     node_affinity(at(new, "affinity.nodeAffinity"), at(old, "affinity.nodeAffinity"), &affinity, errors);
     let stored = at(old, "affinity.nodeAffinity").clone();
@@ -149,7 +149,7 @@ fn placement(new: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut Fi
     if let Some(affinity) = get_mut(new, "affinity").and_then(Value::as_object_mut) {
         affinity.remove("nodeAffinity");
         if affinity.is_empty() && !has(old, "affinity") {
-            crate::view::keep(new, old, "affinity");
+            crate::view::restore_field(new, old, "affinity");
         }
     }
 }
@@ -162,16 +162,16 @@ fn node_affinity(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Fi
     let (after, before) = (terms(new), terms(old));
     let nodes = path.child("nodeAffinity");
     let required = nodes.child(REQUIRED);
-    let place = required.child("nodeSelectorTerms");
+    let at_field = required.child("nodeSelectorTerms");
     if !before.is_empty() && before.len() != after.len() {
-        let why = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
-        errors.push(FieldError::invalid(place, Value::Array(after), why));
+        let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        errors.push(FieldError::invalid(at_field, Value::Array(after), detail));
         return;
     }
     for (i, (old, new)) in before.iter().zip(&after).enumerate() {
         if !only_adds(new, old) {
-            let why = "only additions are allowed (no mutations or deletions)";
-            errors.push(FieldError::invalid(place.index(i), new.clone(), why));
+            let detail = "only additions are allowed (no mutations or deletions)";
+            errors.push(FieldError::invalid(at_field.index(i), new.clone(), detail));
         }
     }
 }
@@ -201,7 +201,7 @@ fn without_mutable(mut spec: Value, old: &Value) -> Value {
         }
     }
     if was_negative && is_one {
-        crate::view::keep(&mut spec, old, "terminationGracePeriodSeconds");
+        crate::view::restore_field(&mut spec, old, "terminationGracePeriodSeconds");
     }
     spec
 }

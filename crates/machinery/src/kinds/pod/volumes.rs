@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
 use super::disks::{PORTAL_BYTES_MAX, PORTAL_TOO_LONG};
-use super::sources::{VOLUME_SOURCES, source};
+use super::sources::{VOLUME_SOURCES, volume_source};
 use crate::check;
 use crate::view::{at, has, list, present_fields, text};
 
@@ -18,23 +18,23 @@ pub(super) fn validate<'a>(
     errors: &mut FieldErrors,
 ) -> HashMap<&'a str, &'a Value> {
     let path = path.child("volumes");
-    let mut fine: HashMap<&str, &Value> = HashMap::new();
+    let mut valid: HashMap<&str, &Value> = HashMap::new();
     for (i, volume) in list(spec, "volumes").iter().enumerate() {
         let item = path.index(i);
         let before = errors.len();
         sources(volume, &item, errors);
         let name = check::required(volume, "name", &item, errors);
         if !name.is_empty() {
-            check::all(name, names::dns1123_label(name), &item.child("name"), errors);
+            check::report_invalid(name, names::dns1123_label(name), &item.child("name"), errors);
         }
-        if fine.contains_key(name) {
+        if valid.contains_key(name) {
             errors.push(FieldError::duplicate(item.child("name"), name));
         }
         if errors.len() == before {
-            fine.insert(name, volume);
+            valid.insert(name, volume);
         }
     }
-    fine
+    valid
 }
 
 fn sources(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
@@ -43,28 +43,28 @@ fn sources(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         errors.push(FieldError::required(path, "must specify a volume type"));
         return;
     };
-    source(kind, volume, path, errors);
-    own(kind, volume, path, errors);
+    volume_source(kind, volume, path, errors);
+    inline_source(kind, volume, path, errors);
     for other in kinds {
         // Two are told under other names, as by kube-apiserver.
-        let place = path.child(match other {
+        let at_field = path.child(match other {
             "cephfs" => "cephFS",
             "downwardAPI" => "downwarAPI",
             other => other,
         });
-        errors.push(FieldError::forbidden(place, "may not specify more than 1 volume type"));
+        errors.push(FieldError::forbidden(at_field, "may not specify more than 1 volume type"));
     }
 }
 
 /// The rules that PersistentVolumes do not have, or have in other words.
-fn own(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn inline_source(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match kind {
         "csi" if has(volume, "csi.nodePublishSecretRef") => {
             let (path, secret) = (path.child("csi"), at(volume, "csi.nodePublishSecretRef"));
             let name = check::required(secret, "name", &path.child("nodePublishSecretRef"), errors);
             if !name.is_empty() {
                 // It is told as if it were the driver's, as by kube-apiserver.
-                check::all(name, names::dns1123_subdomain(name), &path.child("name"), errors);
+                check::report_invalid(name, names::dns1123_subdomain(name), &path.child("name"), errors);
             }
         }
         "iscsi" if has(volume, "iscsi.initiatorName") => {
@@ -78,11 +78,12 @@ fn own(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut FieldError
 }
 
 /// The claims that are made for volumes of a pod need good names, and are not to be mounted as others.
-pub(super) fn own_claims(pod: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn ephemeral_claims(pod: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (all, path, pod) = (list(pod, "spec.volumes"), path.child("volumes"), meta::name(pod));
     let claim_of = |volume: &Value| format!("{pod}-{}", text(volume, "name"));
-    let made: HashSet<String> = all.iter().filter(|volume| has(volume, "ephemeral")).map(claim_of).collect();
-    if made.is_empty() {
+    let generated: HashSet<String> =
+        all.iter().filter(|volume| has(volume, "ephemeral")).map(claim_of).collect();
+    if generated.is_empty() {
         return;
     }
     for (i, volume) in all.iter().enumerate() {
@@ -90,14 +91,14 @@ pub(super) fn own_claims(pod: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
         if has(volume, "ephemeral") && !pod.is_empty() && !name.is_empty() {
             let own = claim_of(volume);
             for wrong in names::dns1123_subdomain(&own) {
-                let why = format!("PVC name {own:?}: {wrong}");
-                errors.push(FieldError::invalid(item.child("name"), name, why));
+                let detail = format!("PVC name {own:?}: {wrong}");
+                errors.push(FieldError::invalid(item.child("name"), name, detail));
             }
         }
         let claim = text(volume, "persistentVolumeClaim.claimName");
-        if made.contains(claim) {
-            let why = "must not reference a PVC that gets created for an ephemeral volume";
-            errors.push(FieldError::invalid(item.child("persistentVolumeClaim.claimName"), claim, why));
+        if generated.contains(claim) {
+            let detail = "must not reference a PVC that gets created for an ephemeral volume";
+            errors.push(FieldError::invalid(item.child("persistentVolumeClaim.claimName"), claim, detail));
         }
     }
 }
@@ -114,9 +115,9 @@ pub(super) fn tokens(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldError
         let at_sources = projected.child("sources");
         for (j, part) in list(volume, "projected.sources").iter().enumerate() {
             if has(part, "serviceAccountToken") {
-                let place = at_sources.index(j);
-                let why = "must not be specified when serviceAccountName is not set";
-                errors.push(FieldError::forbidden(place.child("serviceAccountToken"), why));
+                let at_field = at_sources.index(j);
+                let detail = "must not be specified when serviceAccountName is not set";
+                errors.push(FieldError::forbidden(at_field.child("serviceAccountToken"), detail));
             }
         }
     }

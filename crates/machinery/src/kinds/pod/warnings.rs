@@ -14,7 +14,7 @@ use crate::kinds::persistentvolumeclaim;
 use crate::view::{at, entries, has, int, list, present_fields, text};
 
 /// Labels of nodes that have newer names.
-const OLD_LABELS: [(&str, &str); 5] = [
+const DEPRECATED_LABELS: [(&str, &str); 5] = [
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     (
         "beta.kubernetes.io/instance-type",
@@ -31,7 +31,7 @@ const OLD_LABELS: [(&str, &str); 5] = [
     ),
 ];
 /// Annotations that have become fields.
-const OLD_ANNOTATIONS: [(&str, &str); 3] = [
+const DEPRECATED_ANNOTATIONS: [(&str, &str); 3] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
         "non-functional in v1.16+; use the \"priorityClassName\" field instead",
@@ -43,7 +43,7 @@ const OLD_ANNOTATIONS: [(&str, &str); 3] = [
     ),
 ];
 /// Sources of volumes that do nothing any more, or soon.
-pub(in crate::kinds) const OLD_VOLUMES: [(&str, &str); 9] = [
+pub(in crate::kinds) const DEPRECATED_VOLUMES: [(&str, &str); 9] = [
     ("cephfs", "deprecated in v1.28, non-functional in v1.31+"),
     ("flocker", "deprecated in v1.22, non-functional in v1.25+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
@@ -61,8 +61,8 @@ const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const NO_SELECTOR: &str = "a null labelSelector results in matching no pod";
 
 /// What the label of a node that a field names should be instead.
-pub(in crate::kinds) fn old_label(label: &str) -> Option<&'static str> {
-    OLD_LABELS.iter().find(|(old, _)| *old == label).map(|(_, why)| *why)
+pub(in crate::kinds) fn label_deprecation(label: &str) -> Option<&'static str> {
+    DEPRECATED_LABELS.iter().find(|(old, _)| *old == label).map(|(_, message)| *message)
 }
 
 /// The warnings about a pod's metadata and spec, which lie at `path`.
@@ -73,32 +73,32 @@ pub(in crate::kinds) fn warnings(pod: &Value, path: &FieldPath<'_>) -> Vec<Strin
     let metadata = path.child("metadata");
     let annotations = metadata.child("annotations");
     let annotated = at(pod, "metadata.annotations");
-    for (old, why) in OLD_ANNOTATIONS {
+    for (old, message) in DEPRECATED_ANNOTATIONS {
         if annotated.get(old).is_some() {
-            out.push(format!("{}: {why}", annotations.key(old)));
+            out.push(format!("{}: {message}", annotations.key(old)));
         }
     }
     volumes(spec, &at_spec, &mut out);
     overlaps::warnings(spec, &mut out);
-    doubles(spec, &at_spec, &mut out);
+    duplicates(spec, &at_spec, &mut out);
     let overhead = at_spec.child("overhead");
-    fractions(at(spec, "overhead"), &overhead, &mut out);
-    profiles::warn_of_pod(pod, &annotations, &mut out);
+    fractional_bytes(at(spec, "overhead"), &overhead, &mut out);
+    profiles::pod_warnings(pod, &annotations, &mut out);
     let has_profiles = profiles::is_annotated(pod);
-    containers::each(spec, &at_spec, &mut |container, path| {
+    containers::for_each(spec, &at_spec, &mut |container, path| {
         if has_profiles {
-            profiles::warn_of_container(pod, container, &annotations, &mut out);
+            profiles::container_warnings(pod, container, &annotations, &mut out);
         }
         let (resources, at_resources) = (at(container, "resources"), path.child("resources"));
         for kind in ["limits", "requests"] {
-            fractions(at(resources, kind), &at_resources.child(kind), &mut out);
+            fractional_bytes(at(resources, kind), &at_resources.child(kind), &mut out);
         }
         variables(container, path, &mut out);
     });
     ports(spec, &at_spec, &mut out);
     if int(spec, "terminationGracePeriodSeconds").is_some_and(|grace| grace < 0) {
-        let why = "must be >= 0; negative values are invalid and will be treated as 1";
-        out.push(format!("{}: {why}", at_spec.child("terminationGracePeriodSeconds")));
+        let message = "must be >= 0; negative values are invalid and will be treated as 1";
+        out.push(format!("{}: {message}", at_spec.child("terminationGracePeriodSeconds")));
     }
     pod_affinity(at(spec, "affinity"), &at_spec.child("affinity"), &mut out);
     out
@@ -110,8 +110,8 @@ fn labels(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     }
     let selector = path.child("nodeSelector");
     for (label, _) in entries(spec, "nodeSelector") {
-        if let Some(why) = old_label(label) {
-            out.push(format!("{}: {why}", selector.key(label)));
+        if let Some(message) = label_deprecation(label) {
+            out.push(format!("{}: {message}", selector.key(label)));
         }
     }
     let affinity = path.child("affinity");
@@ -119,8 +119,8 @@ fn labels(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     let spread = path.child("topologySpreadConstraints");
     for (i, constraint) in list(spec, "topologySpreadConstraints").iter().enumerate() {
         let (item, key) = (spread.index(i), text(constraint, "topologyKey"));
-        if let Some(why) = old_label(key) {
-            out.push(format!("{}: {key} is {why}", item.child("topologyKey")));
+        if let Some(message) = label_deprecation(key) {
+            out.push(format!("{}: {key} is {message}", item.child("topologyKey")));
         }
         if !has(constraint, "labelSelector") {
             out.push(format!("{}: {NO_SELECTOR}", item.child("labelSelector")));
@@ -132,25 +132,25 @@ fn node_affinity(affinity: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) 
     let required = path.child(REQUIRED);
     let terms = required.child("nodeSelectorTerms");
     for (i, term) in list(at(affinity, REQUIRED), "nodeSelectorTerms").iter().enumerate() {
-        term_labels(term, &terms.index(i), out);
+        node_term_warnings(term, &terms.index(i), out);
     }
     let preferred = path.child(PREFERRED);
     for (i, term) in list(affinity, PREFERRED).iter().enumerate() {
         let item = preferred.index(i);
         let preference = item.child("preference");
-        term_labels(at(term, "preference"), &preference, out);
+        node_term_warnings(at(term, "preference"), &preference, out);
         label_values(at(term, "preference"), &preference, out);
     }
 }
 
 /// The warnings about one term of a selector of nodes.
-pub(in crate::kinds) fn term_labels(term: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
+pub(in crate::kinds) fn node_term_warnings(term: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     let expressions = path.child("matchExpressions");
     for (i, expression) in list(term, "matchExpressions").iter().enumerate() {
         let key = text(expression, "key");
-        if let Some(why) = old_label(key) {
+        if let Some(message) = label_deprecation(key) {
             let item = expressions.index(i);
-            out.push(format!("{}: {key} is {why}", item.child("key")));
+            out.push(format!("{}: {key} is {message}", item.child("key")));
         }
     }
 }
@@ -164,7 +164,7 @@ fn label_values(term: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
         for (j, value) in list(expression, "values").iter().enumerate() {
             let value = value.as_str().unwrap_or_default();
             let messages = names::label_value(value).into_iter();
-            out.extend(messages.map(|why| format!("{}: {value} is invalid, {why}", values.index(j))));
+            out.extend(messages.map(|message| format!("{}: {value} is invalid, {message}", values.index(j))));
         }
     }
 }
@@ -174,36 +174,38 @@ fn volumes(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     for (i, volume) in list(spec, "volumes").iter().enumerate() {
         let item = volumes.index(i);
         for kind in present_fields(volume, &VOLUME_SOURCES) {
-            if let Some((_, why)) = OLD_VOLUMES.iter().find(|(old, _)| *old == kind) {
-                out.push(format!("{}: {why}", item.child(kind)));
+            if let Some((_, message)) = DEPRECATED_VOLUMES.iter().find(|(old, _)| *old == kind) {
+                out.push(format!("{}: {message}", item.child(kind)));
             }
         }
         let claim = "ephemeral.volumeClaimTemplate.spec";
-        out.extend(persistentvolumeclaim::fractions(at(volume, claim), item.child(claim)));
+        out.extend(persistentvolumeclaim::fractional_byte_warnings(at(volume, claim), item.child(claim)));
     }
 }
 
-fn doubles(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
+fn duplicates(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     for kind in present_fields(spec, &["hostAliases", "imagePullSecrets"]) {
         let key = if kind == "hostAliases" { "ip" } else { "name" };
         let (lists, items) = (path.child(kind), list(spec, kind));
-        for i in check::repeated(items.iter().map(|item| text(item, key))) {
+        for i in check::duplicate_indices(items.iter().map(|item| text(item, key))) {
             out.push(format!("{}: duplicate {key} {:?}", lists.index(i).child(key), text(&items[i], key)));
         }
         for (i, _) in items.iter().enumerate().filter(|(_, item)| key == "name" && text(item, key).is_empty())
         {
-            let place = lists.index(i);
-            out.push(format!("{}: invalid empty name \"\"", place.child(key)));
+            let field_path = lists.index(i);
+            out.push(format!("{}: invalid empty name \"\"", field_path.child(key)));
         }
     }
 }
 
-fn fractions(amounts: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
+fn fractional_bytes(amounts: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     for name in ["memory", "ephemeral-storage"] {
         let amount = amounts.get(name).and_then(|value| Quantity::from_value(value).ok());
         if let Some(amount) = amount.filter(|amount| !amount.is_integer()) {
-            let place = path.key(name);
-            out.push(format!("{place}: fractional byte value \"{amount}\" is invalid, must be an integer"));
+            let field_path = path.key(name);
+            out.push(format!(
+                "{field_path}: fractional byte value \"{amount}\" is invalid, must be an integer"
+            ));
         }
     }
 }
@@ -220,15 +222,15 @@ fn variables(container: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
         }
         let reference = format!("$({name})");
         if has(variable, "valueFrom") || value == reference || !value.contains(&reference) {
-            let why = format!("hides previous definition of {name:?}, which may be unexpected");
-            out.push(format!("{}: {why}", at_env.index(i)));
+            let message = format!("hides previous definition of {name:?}, which may be unexpected");
+            out.push(format!("{}: {message}", at_env.index(i)));
         }
     }
 }
 
 /// A port of a container, and where it was said.
 struct Port<'a> {
-    place: String,
+    field_path: String,
     host_ip: &'a str,
     host_port: i64,
 }
@@ -246,30 +248,30 @@ fn ports(spec: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
                     return;
                 }
                 let key = (int(port, "containerPort").unwrap_or_default(), text(port, "protocol"));
-                let (name, place) = (text(port, "name"), at_ports.index(j).to_string());
+                let (name, field_path) = (text(port, "name"), at_ports.index(j).to_string());
                 if let Some(first) = named.get(name) {
-                    let why = format!("services and probes that select ports by name will use {first}");
-                    out.push(format!("{place}: duplicate port name {name:?} with {first}, {why}"));
+                    let message = format!("services and probes that select ports by name will use {first}");
+                    out.push(format!("{field_path}: duplicate port name {name:?} with {first}, {message}"));
                 } else if !name.is_empty() {
-                    named.insert(name, place.clone());
+                    named.insert(name, field_path.clone());
                 }
                 let port = Port {
-                    place,
+                    field_path,
                     host_ip: text(port, "hostIP"),
                     host_port: int(port, "hostPort").unwrap_or_default(),
                 };
                 if !port.host_ip.is_empty() && port.host_port == 0 {
-                    out.push(format!("{}: hostIP set without hostPort: {}", port.place, port.host_ip));
+                    out.push(format!("{}: hostIP set without hostPort: {}", port.field_path, port.host_ip));
                 }
                 let others = known.entry(key).or_default();
-                out.extend(others.iter().filter_map(|other| clash(&port, other)));
+                out.extend(others.iter().filter_map(|other| port_conflict(&port, other)));
                 others.push(port);
             }
         }
     }
 }
 
-fn clash(port: &Port<'_>, other: &Port<'_>) -> Option<String> {
+fn port_conflict(port: &Port<'_>, other: &Port<'_>) -> Option<String> {
     let how = if port.host_ip == other.host_ip && port.host_port == other.host_port {
         "duplicate"
     } else if port.host_port == 0 || other.host_port == 0 {
@@ -279,7 +281,7 @@ fn clash(port: &Port<'_>, other: &Port<'_>) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("{}: {how} port definition with {}", port.place, other.place))
+    Some(format!("{}: {how} port definition with {}", port.field_path, other.field_path))
 }
 
 fn pod_affinity(affinity: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
@@ -299,8 +301,8 @@ fn pod_affinity(affinity: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
         for (i, term) in list(pods, PREFERRED).iter().enumerate() {
             if !has(term, "podAffinityTerm.labelSelector") {
                 let item = preferred.index(i);
-                let place = item.child("podAffinityTerm");
-                out.push(format!("{}: {NO_SELECTOR}", place.child("labelSelector")));
+                let field_path = item.child("podAffinityTerm");
+                out.push(format!("{}: {NO_SELECTOR}", field_path.child("labelSelector")));
             }
         }
     }
@@ -311,7 +313,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn told(spec: Value) -> Vec<String> {
+    fn warnings_of(spec: Value) -> Vec<String> {
         warnings(&json!({ "spec": spec }), &FieldPath::ROOT)
     }
 
@@ -359,7 +361,7 @@ mod tests {
             ),
         ];
         for (spec, expected) in rows {
-            assert_eq!(told(spec.clone()), expected, "{spec}");
+            assert_eq!(warnings_of(spec.clone()), expected, "{spec}");
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::view::{at, flag, has, text};
 
 const SYSTEMS: [&str; 2] = ["linux", "windows"];
 /// What a pod for Windows does not have, in the order in which it is told.
-const POD_LACKS: [&str; 15] = [
+const POD_FORBIDDEN: [&str; 15] = [
     "securityContext.appArmorProfile",
     "securityContext.seLinuxOptions",
     "hostUsers",
@@ -27,7 +27,7 @@ const POD_LACKS: [&str; 15] = [
     "securityContext.seLinuxChangePolicy",
 ];
 /// What its containers do not have.
-const CONTAINER_LACKS: [&str; 10] = [
+const CONTAINER_FORBIDDEN: [&str; 10] = [
     "securityContext.appArmorProfile",
     "securityContext.seLinuxOptions",
     "securityContext.seccompProfile",
@@ -58,18 +58,18 @@ pub(super) fn os(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         return;
     }
     let at_os = path.child("os");
-    let (pod, container, why): (&[&str], &[&str], &str) = match text(spec, "os.name") {
+    let (pod, container, detail): (&[&str], &[&str], &str) = match text(spec, "os.name") {
         "" => return errors.push(FieldError::required(at_os.child("name"), "")),
         "linux" => (&[OPTIONS], &[OPTIONS], "windows options cannot be set for a linux pod"),
-        "windows" => (&POD_LACKS, &CONTAINER_LACKS, "cannot be set for a windows pod"),
+        "windows" => (&POD_FORBIDDEN, &CONTAINER_FORBIDDEN, "cannot be set for a windows pod"),
         other => return errors.push(FieldError::not_supported(at_os, other, &SYSTEMS)),
     };
     for name in pod.iter().filter(|name| has(spec, name)) {
-        errors.push(FieldError::forbidden(path.child(name), why));
+        errors.push(FieldError::forbidden(path.child(name), detail));
     }
-    containers::each(spec, path, &mut |one, path| {
+    containers::for_each(spec, path, &mut |one, path| {
         for name in container.iter().filter(|name| has(one, name)) {
-            errors.push(FieldError::forbidden(path.child(name), why));
+            errors.push(FieldError::forbidden(path.child(name), detail));
         }
     });
 }
@@ -77,30 +77,31 @@ pub(super) fn os(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 /// Containers that are processes of their node: all of a pod are, or none, and they have no network of
 /// their own.
 pub(super) fn host_process(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let of_pod = at(spec, HOST_PROCESS).as_bool();
+    let pod_level = at(spec, HOST_PROCESS).as_bool();
     let (mut all, mut hosted) = (0, 0);
-    containers::each(spec, path, &mut |container, path| {
+    containers::for_each(spec, path, &mut |container, path| {
         let own = at(container, HOST_PROCESS).as_bool();
-        if let (Some(own), Some(of_pod)) = (own, of_pod)
-            && own != of_pod
+        if let (Some(own), Some(pod_level)) = (own, pod_level)
+            && own != pod_level
         {
-            let why = format!("pod hostProcess value must be identical if both are specified, was {of_pod}");
-            errors.push(FieldError::invalid(path.child(HOST_PROCESS), own, why));
+            let detail =
+                format!("pod hostProcess value must be identical if both are specified, was {pod_level}");
+            errors.push(FieldError::invalid(path.child(HOST_PROCESS), own, detail));
         }
         all += 1;
-        hosted += usize::from(own.or(of_pod) == Some(true));
+        hosted += usize::from(own.or(pod_level) == Some(true));
     });
     if hosted == 0 {
         return;
     }
     if hosted != all {
-        let why =
+        let detail =
             "If pod contains any hostProcess containers then all containers must be HostProcess containers";
-        errors.push(FieldError::invalid(path, "", why));
+        errors.push(FieldError::invalid(path, "", detail));
     }
     if !flag(spec, "hostNetwork") {
-        let why = "hostNetwork must be true if pod contains any hostProcess containers";
-        errors.push(FieldError::invalid(path.child("hostNetwork"), false, why));
+        let detail = "hostNetwork must be true if pod contains any hostProcess containers";
+        errors.push(FieldError::invalid(path.child("hostNetwork"), false, detail));
     }
 }
 
@@ -108,27 +109,32 @@ pub(super) fn host_process(spec: &Value, path: &FieldPath<'_>, errors: &mut Fiel
 pub(super) fn options(context: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (options, path) = (at(context, "windowsOptions"), path.child("windowsOptions"));
     if let Some(name) = at(options, "gmsaCredentialSpecName").as_str() {
-        check::all(name, names::dns1123_subdomain(name), &path.child("gmsaCredentialSpecName"), errors);
+        check::report_invalid(
+            name,
+            names::dns1123_subdomain(name),
+            &path.child("gmsaCredentialSpecName"),
+            errors,
+        );
     }
     if let Some(credentials) = at(options, "gmsaCredentialSpec").as_str() {
-        let why = match credentials.len() {
+        let detail = match credentials.len() {
             0 => Some("gmsaCredentialSpec cannot be an empty string".to_owned()),
             bytes if bytes > CREDENTIALS_KIB_MAX * 1024 => {
                 Some(format!("gmsaCredentialSpec size must be under {CREDENTIALS_KIB_MAX} KiB"))
             }
             _ => None,
         };
-        let messages = why.into_iter().collect();
-        check::all(credentials, messages, &path.child("gmsaCredentialSpec"), errors);
+        let messages = detail.into_iter().collect();
+        check::report_invalid(credentials, messages, &path.child("gmsaCredentialSpec"), errors);
     }
     if let Some(user) = at(options, "runAsUserName").as_str() {
-        check::all(user, user_name(user), &path.child("runAsUserName"), errors);
+        check::report_invalid(user, user_name(user), &path.child("runAsUserName"), errors);
     }
 }
 
 /// What is wrong with the name of a user, which may have a domain before a backslash.
 fn user_name(name: &str) -> Vec<String> {
-    let only = |why: &str| vec![format!("runAsUserName cannot {why}")];
+    let only = |detail: &str| vec![format!("runAsUserName cannot {detail}")];
     if name.is_empty() {
         return only("be an empty string");
     }

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::{Map, Value, json};
 
-use super::{is_empty, is_headless, is_manual, is_name};
+use super::{is_empty, is_external_name, is_headless, is_headless_selectorless};
 use crate::check;
 use crate::view::{at, has, list, text};
 
@@ -18,7 +18,7 @@ const BOTH: &str = "must be 'RequireDualStack' or 'PreferDualStack' when multipl
 
 /// A new Service that gives its address under the old name has it under the new one, too. The
 /// other way round is for validation to refuse: who knows the list knows both.
-pub(super) fn list_of_one(spec: &mut Value) {
+pub(super) fn default_cluster_ips(spec: &mut Value) {
     let Some(spec) = spec.as_object_mut() else { return };
     if is_empty(spec.get("clusterIPs")) && !is_empty(spec.get("clusterIP")) {
         set_list(spec);
@@ -32,16 +32,16 @@ fn set_list(spec: &mut Map<String, Value>) {
 
 /// Keeps what an update leaves out, and brings the two names of the address together for clients
 /// that know the old one only.
-pub(super) fn keep(new: &mut Value, old: &Value) {
-    let has_addresses = !is_name(new) && !is_name(old);
+pub(super) fn keep_cluster_ips(new: &mut Value, old: &Value) {
+    let has_addresses = !is_external_name(new) && !is_external_name(old);
     let Some(new) = new.as_object_mut() else { return };
     if has_addresses {
         restore(new, old, "clusterIP");
         restore(new, old, "clusterIPs");
     }
-    if same(new, old, "clusterIP") {
+    if is_unchanged(new, old, "clusterIP") {
         restore(new, old, "clusterIPs");
-    } else if same(new, old, "clusterIPs") {
+    } else if is_unchanged(new, old, "clusterIPs") {
         if is_empty(new.get("clusterIP")) {
             new.remove("clusterIPs");
         } else {
@@ -59,7 +59,7 @@ fn restore(new: &mut Map<String, Value>, old: &Value, name: &str) {
 }
 
 /// Whether a field says the same as before, if only nothing.
-pub(super) fn same(new: &Map<String, Value>, old: &Value, name: &str) -> bool {
+pub(super) fn is_unchanged(new: &Map<String, Value>, old: &Value, name: &str) -> bool {
     let (new, old) = (new.get(name), Some(at(old, name)));
     new == old || (is_empty(new) && is_empty(old))
 }
@@ -71,10 +71,10 @@ pub(super) fn same(new: &Map<String, Value>, old: &Value, name: &str) -> bool {
 /// What does not fit together, or what the cluster does not have. The first step with errors is the
 /// last one.
 pub(super) fn init_ip_families(spec: &mut Value, old: &Value) -> Result<(), FieldErrors> {
-    if is_name(spec) || is_left_alone(spec, old) {
+    if is_external_name(spec) || is_unchanged_prefer_dual_stack(spec, old) {
         return Ok(());
     }
-    let is_manual = is_manual(spec);
+    let is_manual = is_headless_selectorless(spec);
     let policy = match (has(spec, "ipFamilyPolicy"), text(old, "ipFamilyPolicy")) {
         (true, _) => text(spec, "ipFamilyPolicy"),
         (false, "") if is_manual => "RequireDualStack",
@@ -87,9 +87,9 @@ pub(super) fn init_ip_families(spec: &mut Value, old: &Value) -> Result<(), Fiel
     }
     step(|errors| validate(spec, old, errors))?;
     let mut families = list(spec, "ipFamilies").to_vec();
-    step(|errors| counted(spec, old, &policy, &mut families, errors))?;
+    step(|errors| infer_families(spec, old, &policy, &mut families, errors))?;
     if !is_manual {
-        step(|errors| offered(&policy, &families, errors))?;
+        step(|errors| supported_by_cluster(&policy, &families, errors))?;
     }
     if families.is_empty() {
         families.push("IPv4".into());
@@ -112,15 +112,21 @@ fn step(check: impl FnOnce(&mut FieldErrors)) -> Result<(), FieldErrors> {
 }
 
 /// A Service that takes what the cluster has is not looked at again while it stays as it is.
-fn is_left_alone(new: &Value, old: &Value) -> bool {
+fn is_unchanged_prefer_dual_stack(new: &Value, old: &Value) -> bool {
     let kept = ["type", "ipFamilyPolicy", "clusterIPs", "ipFamilies"];
     text(new, "ipFamilyPolicy") == "PreferDualStack" && kept.iter().all(|name| at(new, name) == at(old, name))
 }
 
 /// How many addresses and families there may be, and the families of the addresses.
-fn counted(spec: &Value, old: &Value, policy: &str, families: &mut Vec<Value>, errors: &mut FieldErrors) {
+fn infer_families(
+    spec: &Value,
+    old: &Value,
+    policy: &str,
+    families: &mut Vec<Value>,
+    errors: &mut FieldErrors,
+) {
     let at_policy = SPEC.child("ipFamilyPolicy");
-    let mut refuse = |why: String| errors.push(FieldError::invalid(at_policy, policy, why));
+    let mut refuse = |detail: String| errors.push(FieldError::invalid(at_policy, policy, detail));
     let (ips, before) = (list(spec, "clusterIPs"), list(old, "ipFamilies"));
     if policy == "SingleStack" {
         if *families == before {
@@ -146,10 +152,10 @@ fn counted(spec: &Value, old: &Value, policy: &str, families: &mut Vec<Value>, e
 }
 
 /// Whether the cluster has what is asked for.
-fn offered(policy: &str, families: &[Value], errors: &mut FieldErrors) {
+fn supported_by_cluster(policy: &str, families: &[Value], errors: &mut FieldErrors) {
     if policy == "RequireDualStack" {
-        let why = "this cluster is not configured for dual-stack services";
-        errors.push(FieldError::invalid(SPEC.child("ipFamilyPolicy"), policy, why));
+        let detail = "this cluster is not configured for dual-stack services";
+        errors.push(FieldError::invalid(SPEC.child("ipFamilyPolicy"), policy, detail));
     }
     let path = SPEC.child("ipFamilies");
     for (i, _) in families.iter().enumerate().filter(|(_, family)| *family == "IPv6") {
@@ -164,23 +170,23 @@ pub(super) fn validate(spec: &Value, old: &Value, errors: &mut FieldErrors) {
     let (at_ips, at_families) = (SPEC.child("clusterIPs"), SPEC.child("ipFamilies"));
     match (text(spec, "clusterIP"), ips.first().and_then(Value::as_str)) {
         ("", Some(_)) => {
-            let why = "must be empty when `clusterIP` is not specified";
-            errors.push(FieldError::invalid(at_ips, ips, why));
+            let detail = "must be empty when `clusterIP` is not specified";
+            errors.push(FieldError::invalid(at_ips, ips, detail));
         }
         ("", None) => {}
         (_, None) => errors.push(FieldError::required(at_ips, "")),
-        (alone, Some(first)) if alone != first => {
+        (cluster_ip, Some(first)) if cluster_ip != first => {
             errors.push(FieldError::invalid(at_ips, ips, "first value must match `clusterIP`"));
         }
         _ => {}
     }
-    let twice = check::repeated(families);
+    let duplicates = check::duplicate_indices(families);
     for (i, family) in families.iter().enumerate() {
         let name = family.as_str().unwrap_or_default();
         if !matches!(name, "IPv4" | "IPv6") {
             errors.push(FieldError::not_supported(at_families.index(i), name, &["IPv4", "IPv6"]));
         }
-        if twice.binary_search(&i).is_ok() {
+        if duplicates.binary_search(&i).is_ok() {
             errors.push(FieldError::duplicate(at_families.index(i), name));
         }
     }
@@ -198,32 +204,38 @@ pub(super) fn validate(spec: &Value, old: &Value, errors: &mut FieldErrors) {
         }
         check::ip(ip, &kept, &at_ips.index(i), errors);
     }
-    let sound = errors.len() == before;
+    let are_valid = errors.len() == before;
     if ips.len() > 2 {
         errors.push(FieldError::invalid(at_ips, ips, "may only hold up to 2 values"));
     }
-    if sound {
-        stacks(ips, families, is_headless(spec), &at_ips, errors);
+    if are_valid {
+        families_match(ips, families, is_headless(spec), &at_ips, errors);
     }
 }
 
-fn stacks(ips: &[Value], families: &[Value], headless: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let six = ips.iter().filter(|ip| is_v6(ip)).count();
-    if ips.len() > 1 && (six == 0 || six == ips.len()) {
-        let why = "may specify no more than one IP for each IP family";
-        errors.push(FieldError::invalid(path, ips, why));
+fn families_match(
+    ips: &[Value],
+    families: &[Value],
+    headless: bool,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
+    let ipv6_count = ips.iter().filter(|ip| is_v6(ip)).count();
+    if ips.len() > 1 && (ipv6_count == 0 || ipv6_count == ips.len()) {
+        let detail = "may specify no more than one IP for each IP family";
+        errors.push(FieldError::invalid(path, ips, detail));
     }
     if headless {
         return;
     }
     for (i, (ip, family)) in ips.iter().zip(families).enumerate() {
-        let wanted = match (family.as_str(), is_v6(ip)) {
+        let expected = match (family.as_str(), is_v6(ip)) {
             (Some("IPv4"), true) => "IPv4",
             (Some("IPv6"), false) => "IPv6",
             _ => continue,
         };
-        let why = format!("expected an {wanted} value as indicated by `ipFamilies[{i}]`");
-        errors.push(FieldError::invalid(path.index(i), ip.clone(), why));
+        let detail = format!("expected an {expected} value as indicated by `ipFamilies[{i}]`");
+        errors.push(FieldError::invalid(path.index(i), ip.clone(), detail));
     }
 }
 
@@ -308,7 +320,7 @@ mod tests {
             (json!({"clusterIPs": ["10.0.0.77"]}), json!("10.0.0.5"), json!(["10.0.0.77"])),
         ];
         for (mut new, ip, ips) in rows {
-            keep(&mut new, &old);
+            keep_cluster_ips(&mut new, &old);
             assert_eq!((&new["clusterIP"], &new["clusterIPs"]), (&ip, &ips), "{new}");
         }
     }

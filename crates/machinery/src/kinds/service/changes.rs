@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
-use super::{is_balancer, is_headless, is_name, needs_health_check, rules};
+use super::{is_external_name, is_headless, is_load_balancer, needs_health_check, rules};
 use crate::check::IMMUTABLE;
 use crate::view::{at, text};
 
@@ -11,13 +11,13 @@ const SET_ONCE: &str = "may not change once set";
 
 /// Finds changes that may not be made.
 pub(super) fn validate(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let had_none = is_name(new) || is_name(old) || (is_headless(new) && is_headless(old));
+    let had_none = is_external_name(new) || is_external_name(old) || (is_headless(new) && is_headless(old));
     let (after, before) = (at(new, "clusterIPs"), at(old, "clusterIPs"));
     if !had_none && !before.is_null() && after != before {
         errors.push(FieldError::invalid(path.child("clusterIPs").index(0), after.clone(), SET_ONCE));
     }
     let class = text(new, "loadBalancerClass");
-    if is_balancer(new) && is_balancer(old) && class != text(old, "loadBalancerClass") {
+    if is_load_balancer(new) && is_load_balancer(old) && class != text(old, "loadBalancerClass") {
         errors.push(FieldError::invalid(path.child("loadBalancerClass"), class, SET_ONCE));
     }
     rules::balancer_class(new, path, errors);

@@ -45,16 +45,16 @@ impl Kind for Service {
 
     fn prepare_create(&self, object: &mut Value) {
         if let Some(spec) = object.get_mut("spec") {
-            addresses::list_of_one(spec);
-            forget_traffic(spec);
+            addresses::default_cluster_ips(spec);
+            drop_internal_traffic_policy(spec);
         }
     }
 
     fn prepare_update(&self, new: &mut Value, old: &Value) {
         if let Some(spec) = new.get_mut("spec") {
-            addresses::keep(spec, at(old, "spec"));
-            transition::keep_ports(spec, at(old, "spec"));
-            forget_traffic(spec);
+            addresses::keep_cluster_ips(spec, at(old, "spec"));
+            transition::keep_node_ports(spec, at(old, "spec"));
+            drop_internal_traffic_policy(spec);
         }
         transition::drop_unused(new, old);
     }
@@ -97,11 +97,11 @@ impl Kind for Service {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        warnings::of(object)
+        warnings::for_spec(object)
     }
 
     fn warnings_on_status(&self, object: &Value) -> Vec<String> {
-        warnings::of_status(object)
+        warnings::for_status(object)
     }
 }
 
@@ -128,11 +128,11 @@ fn is_empty(value: Option<&Value>) -> bool {
 }
 
 /// Whether the Service is only another name for something.
-fn is_name(spec: &Value) -> bool {
+fn is_external_name(spec: &Value) -> bool {
     text(spec, "type") == "ExternalName"
 }
 
-fn is_balancer(spec: &Value) -> bool {
+fn is_load_balancer(spec: &Value) -> bool {
     text(spec, "type") == "LoadBalancer"
 }
 
@@ -142,7 +142,7 @@ fn is_headless(spec: &Value) -> bool {
 }
 
 /// Whether the Service has no address and somebody else makes its endpoints.
-fn is_manual(spec: &Value) -> bool {
+fn is_headless_selectorless(spec: &Value) -> bool {
     text(spec, "clusterIP") == "None" && map(spec, "selector").is_none_or(Map::is_empty)
 }
 
@@ -158,12 +158,12 @@ fn is_exposed(spec: &Value) -> bool {
 
 /// Whether load balancers ask each node if it has endpoints.
 fn needs_health_check(spec: &Value) -> bool {
-    is_balancer(spec) && text(spec, "externalTrafficPolicy") == "Local"
+    is_load_balancer(spec) && text(spec, "externalTrafficPolicy") == "Local"
 }
 
 /// Traffic inside of the cluster is not routed to a mere name. Who asks for a policy keeps owning it.
-fn forget_traffic(spec: &mut Value) {
-    if is_name(spec)
+fn drop_internal_traffic_policy(spec: &mut Value) {
+    if is_external_name(spec)
         && let Some(spec) = spec.as_object_mut()
     {
         spec.remove("internalTrafficPolicy");
@@ -184,8 +184,8 @@ fn default_spec(spec: &mut Map<String, Value>) {
         }
         Some(_) => {}
     }
-    let outside = spec.get("externalIPs").is_some_and(|ips| !is_empty(Some(ips)));
-    if matches!(ty.as_str(), "NodePort" | "LoadBalancer") || (ty == "ClusterIP" && outside) {
+    let has_external_ips = spec.get("externalIPs").is_some_and(|ips| !is_empty(Some(ips)));
+    if matches!(ty.as_str(), "NodePort" | "LoadBalancer") || (ty == "ClusterIP" && has_external_ips) {
         set_default(spec, "externalTrafficPolicy", || "Cluster".into());
     }
     if ty != "ExternalName" {

@@ -5,13 +5,16 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::{Value, json};
 
-use super::{addresses, has_node_ports, is_balancer, is_exposed, is_headless, is_name, needs_health_check};
+use super::{
+    addresses, has_node_ports, is_exposed, is_external_name, is_headless, is_load_balancer,
+    needs_health_check,
+};
 use crate::view::{at, has, int, list, text};
 use crate::{check, metadata};
 
 const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
-const NO_NAME: &str = "may not be set for ExternalName services";
-const NO_BALANCER: &str = "may only be used when `type` is 'LoadBalancer'";
+const NOT_FOR_EXTERNAL_NAME: &str = "may not be set for ExternalName services";
+const ONLY_FOR_LOAD_BALANCER: &str = "may only be used when `type` is 'LoadBalancer'";
 /// The longest that a client stays with an endpoint, in seconds.
 const AFFINITY_S_MAX: i64 = 86_400;
 /// The old name of the annotation [`MODE`].
@@ -25,30 +28,31 @@ pub(super) fn validate(object: &Value, old: &Value, errors: &mut FieldErrors) {
     let (spec, before) = (at(object, "spec"), at(old, "spec"));
     let path = FieldPath::new("spec");
     topology(object, errors);
-    if list(spec, "ports").is_empty() && !is_headless(spec) && !is_name(spec) {
+    if list(spec, "ports").is_empty() && !is_headless(spec) && !is_external_name(spec) {
         errors.push(FieldError::required(path.child("ports"), ""));
     }
-    of_type(spec, &path, errors);
+    type_requirements(spec, &path, errors);
     ports(spec, &path, errors);
     metadata::label_map(at(spec, "selector"), &path.child("selector"), errors);
     affinity(spec, &path, errors);
-    if !is_name(spec) {
+    if !is_external_name(spec) {
         addresses::validate(spec, before, errors);
     }
     let external = path.child("externalIPs");
-    let kept: HashSet<&str> = list(before, "externalIPs").iter().filter_map(Value::as_str).collect();
+    let existing: HashSet<&str> = list(before, "externalIPs").iter().filter_map(Value::as_str).collect();
     for (i, ip) in list(spec, "externalIPs").iter().enumerate() {
-        let (ip, item, told) = (ip.as_str().unwrap_or_default(), external.index(i), errors.len());
-        check::ip(ip, &kept, &item, errors);
-        if errors.len() == told {
-            check::all(ip, names::ordinary_ip(ip), &item, errors);
+        let (ip, item, errors_before) = (ip.as_str().unwrap_or_default(), external.index(i), errors.len());
+        check::ip(ip, &existing, &item, errors);
+        if errors.len() == errors_before {
+            check::report_invalid(ip, names::non_special_ip(ip), &item, errors);
         }
     }
     check::one_of(spec, "type", &TYPES, &path, errors);
-    doubles(spec, &path, errors);
-    ranges(object, old, &path, errors);
-    if has(spec, "allocateLoadBalancerNodePorts") && !is_balancer(spec) {
-        errors.push(FieldError::forbidden(path.child("allocateLoadBalancerNodePorts"), NO_BALANCER));
+    port_conflicts(spec, &path, errors);
+    source_ranges(object, old, &path, errors);
+    if has(spec, "allocateLoadBalancerNodePorts") && !is_load_balancer(spec) {
+        errors
+            .push(FieldError::forbidden(path.child("allocateLoadBalancerNodePorts"), ONLY_FOR_LOAD_BALANCER));
     }
     balancer_class(spec, &path, errors);
     traffic(spec, &path, errors);
@@ -60,20 +64,20 @@ fn topology(object: &Value, errors: &mut FieldErrors) {
     if let (Some(hints), Some(mode)) = (hints, mode)
         && hints != mode
     {
-        let why = format!("must match annotations[{HINTS}] when both are specified");
-        errors.push(FieldError::invalid(format!("metadata.annotations[{MODE}]"), mode, why));
+        let detail = format!("must match annotations[{HINTS}] when both are specified");
+        errors.push(FieldError::invalid(format!("metadata.annotations[{MODE}]"), mode, detail));
     }
 }
 
-fn of_type(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn type_requirements(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if has_node_ports(spec) && is_headless(spec) {
-        let why = format!("may not be set to 'None' for {} services", text(spec, "type"));
-        errors.push(FieldError::invalid(path.child("clusterIPs").index(0), "None", why));
+        let detail = format!("may not be set to 'None' for {} services", text(spec, "type"));
+        errors.push(FieldError::invalid(path.child("clusterIPs").index(0), "None", detail));
     }
-    if is_name(spec) {
+    if is_external_name(spec) {
         for name in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             if has(spec, name) {
-                errors.push(FieldError::forbidden(path.child(name), NO_NAME));
+                errors.push(FieldError::forbidden(path.child(name), NOT_FOR_EXTERNAL_NAME));
             }
         }
         let name = text(spec, "externalName");
@@ -81,7 +85,7 @@ fn of_type(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if name.is_empty() {
             errors.push(FieldError::required(path.child("externalName"), ""));
         } else {
-            check::all(name, names::dns1123_subdomain(name), &path.child("externalName"), errors);
+            check::report_invalid(name, names::dns1123_subdomain(name), &path.child("externalName"), errors);
         }
     }
 }
@@ -96,24 +100,29 @@ fn ports(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if name.is_empty() && all.len() > 1 {
             errors.push(FieldError::required(item.child("name"), ""));
         } else if !name.is_empty() {
-            check::all(name, names::dns1123_label(name), &item.child("name"), errors);
+            check::report_invalid(name, names::dns1123_label(name), &item.child("name"), errors);
             if seen.contains(&name) {
                 errors.push(FieldError::duplicate(item.child("name"), name));
             }
             seen.insert(name);
         }
         check::port(int(port, "port").unwrap_or_default(), &item.child("port"), errors);
-        check::enumerated(port, "protocol", &["SCTP", "TCP", "UDP"], &item, errors);
+        check::required_one_of(port, "protocol", &["SCTP", "TCP", "UDP"], &item, errors);
         check::port_or_name(at(port, "targetPort"), &item.child("targetPort"), errors);
         if has(port, "appProtocol") {
             let protocol = text(port, "appProtocol");
-            check::all(protocol, names::qualified_name(protocol), &item.child("appProtocol"), errors);
+            check::report_invalid(
+                protocol,
+                names::qualified_name(protocol),
+                &item.child("appProtocol"),
+                errors,
+            );
         }
     }
 }
 
 fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    check::enumerated(spec, "sessionAffinity", &["ClientIP", "None"], path, errors);
+    check::required_one_of(spec, "sessionAffinity", &["ClientIP", "None"], path, errors);
     if text(spec, "sessionAffinity") != "ClientIP" {
         return;
     }
@@ -121,26 +130,26 @@ fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let client = config.child("clientIP");
     let seconds = int(spec, "sessionAffinityConfig.clientIP.timeoutSeconds").unwrap_or_default();
     if !(1..=AFFINITY_S_MAX).contains(&seconds) {
-        let why = format!("must be greater than 0 and less than {AFFINITY_S_MAX}");
-        errors.push(FieldError::invalid(client.child("timeoutSeconds"), seconds, why));
+        let detail = format!("must be greater than 0 and less than {AFFINITY_S_MAX}");
+        errors.push(FieldError::invalid(client.child("timeoutSeconds"), seconds, detail));
     }
 }
 
 /// Ports that are there twice, and node ports where there are none.
-fn doubles(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn port_conflicts(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (path, all) = (path.child("ports"), list(spec, "ports"));
     let node_port = |port: &Value| int(port, "nodePort").unwrap_or_default();
-    let is_inner = text(spec, "type") == "ClusterIP";
-    for (i, _) in all.iter().enumerate().filter(|(_, p)| is_inner && node_port(p) != 0) {
-        let why = "may not be used when `type` is 'ClusterIP'";
-        errors.push(FieldError::forbidden(path.index(i).child("nodePort"), why));
+    let is_cluster_ip = text(spec, "type") == "ClusterIP";
+    for (i, _) in all.iter().enumerate().filter(|(_, p)| is_cluster_ip && node_port(p) != 0) {
+        let detail = "may not be used when `type` is 'ClusterIP'";
+        errors.push(FieldError::forbidden(path.index(i).child("nodePort"), detail));
     }
-    for i in check::repeated(all.iter().map(|port| (node_port(port), text(port, "protocol")))) {
+    for i in check::duplicate_indices(all.iter().map(|port| (node_port(port), text(port, "protocol")))) {
         if node_port(&all[i]) != 0 {
             errors.push(FieldError::duplicate(path.index(i).child("nodePort"), node_port(&all[i])));
         }
     }
-    for i in check::repeated(all.iter().map(|port| (int(port, "port"), text(port, "protocol")))) {
+    for i in check::duplicate_indices(all.iter().map(|port| (int(port, "port"), text(port, "protocol")))) {
         let shown = json!({"Name": "", "Protocol": text(&all[i], "protocol"), "AppProtocol": null,
             "Port": int(&all[i], "port"), "TargetPort": 0, "NodePort": 0});
         errors.push(FieldError::duplicate(path.index(i), shown));
@@ -148,66 +157,70 @@ fn doubles(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// Where the traffic of a load balancer may come from. Spaces around a range do no harm.
-fn ranges(object: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn source_ranges(object: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let trimmed = |range: &Value| range.as_str().unwrap_or_default().trim().to_owned();
-    let (spec, place) = (at(object, "spec"), path.child("LoadBalancerSourceRanges"));
+    let (spec, at_field) = (at(object, "spec"), path.child("LoadBalancerSourceRanges"));
     let ranges = list(spec, "loadBalancerSourceRanges");
     if !ranges.is_empty() {
-        if !is_balancer(spec) {
-            errors.push(FieldError::forbidden(place, NO_BALANCER));
+        if !is_load_balancer(spec) {
+            errors.push(FieldError::forbidden(at_field, ONLY_FOR_LOAD_BALANCER));
         }
-        let kept: HashSet<String> = list(old, "spec.loadBalancerSourceRanges").iter().map(trimmed).collect();
-        for (i, range) in ranges.iter().map(trimmed).enumerate().filter(|(_, range)| !kept.contains(range)) {
-            check::all(&range, names::cidr(&range), &place.index(i), errors);
+        let existing: HashSet<String> =
+            list(old, "spec.loadBalancerSourceRanges").iter().map(trimmed).collect();
+        for (i, range) in
+            ranges.iter().map(trimmed).enumerate().filter(|(_, range)| !existing.contains(range))
+        {
+            check::report_invalid(&range, names::cidr(&range), &at_field.index(i), errors);
         }
         return;
     }
     let Some(annotation) = meta::annotation(object, RANGES) else { return };
     let metadata = FieldPath::new("metadata");
     let annotations = metadata.child("annotations");
-    let place = annotations.key(RANGES);
-    if !is_balancer(spec) {
-        errors.push(FieldError::forbidden(place, NO_BALANCER));
+    let at_field = annotations.key(RANGES);
+    if !is_load_balancer(spec) {
+        errors.push(FieldError::forbidden(at_field, ONLY_FOR_LOAD_BALANCER));
     }
     let is_new = meta::annotation(old, RANGES) != Some(annotation);
     for range in annotation.split(',').filter(|_| is_new && !annotation.trim().is_empty()).map(str::trim) {
-        check::all(range, names::cidr(range), &place, errors);
+        check::report_invalid(range, names::cidr(range), &at_field, errors);
     }
 }
 
 /// Only load balancers have a class.
 pub(super) fn balancer_class(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (class, place) = (text(spec, "loadBalancerClass"), path.child("loadBalancerClass"));
+    let (class, at_field) = (text(spec, "loadBalancerClass"), path.child("loadBalancerClass"));
     if !has(spec, "loadBalancerClass") {
         return;
     }
-    if is_balancer(spec) {
-        check::all(class, names::qualified_name(class), &place, errors);
+    if is_load_balancer(spec) {
+        check::report_invalid(class, names::qualified_name(class), &at_field, errors);
     } else {
-        errors.push(FieldError::forbidden(place, NO_BALANCER));
+        errors.push(FieldError::forbidden(at_field, ONLY_FOR_LOAD_BALANCER));
     }
 }
 
 /// Which endpoints traffic goes to.
 fn traffic(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let policy = text(spec, "externalTrafficPolicy");
-    let place = path.child("externalTrafficPolicy");
+    let at_field = path.child("externalTrafficPolicy");
     if is_exposed(spec) {
-        check::enumerated(spec, "externalTrafficPolicy", &["Cluster", "Local"], path, errors);
+        check::required_one_of(spec, "externalTrafficPolicy", &["Cluster", "Local"], path, errors);
     } else if !policy.is_empty() {
-        let why = "may only be set for externally-accessible services";
-        errors.push(FieldError::invalid(place, policy, why));
+        let detail = "may only be set for externally-accessible services";
+        errors.push(FieldError::invalid(at_field, policy, detail));
     }
     let health = int(spec, "healthCheckNodePort").unwrap_or_default();
-    let place = path.child("healthCheckNodePort");
+    let at_field = path.child("healthCheckNodePort");
     match (needs_health_check(spec), health) {
         (false, 0) => {}
         (false, _) => {
-            let why = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
-            errors.push(FieldError::invalid(place, health, why));
+            let detail =
+                "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
+            errors.push(FieldError::invalid(at_field, health, detail));
         }
-        (true, 0) => errors.push(FieldError::required(place, "")),
-        (true, _) => check::port(health, &place, errors),
+        (true, 0) => errors.push(FieldError::required(at_field, "")),
+        (true, _) => check::port(health, &at_field, errors),
     }
     check::one_of(spec, "internalTrafficPolicy", &["Cluster", "Local"], path, errors);
     if !has(spec, "internalTrafficPolicy") && (has_node_ports(spec) || text(spec, "type") == "ClusterIP") {
@@ -271,7 +284,7 @@ mod tests {
 
     #[test]
     fn annotations_are_checked_like_fields() {
-        let told = |annotations: Value, old: Value| {
+        let errors_before = |annotations: Value, old: Value| {
             let service = |annotations: Value| json!({"metadata": {"annotations": annotations}, "spec": {"type": "LoadBalancer", "clusterIPs": ["None"]}});
             let mut errors = FieldErrors::new();
             validate(&service(annotations), &service(old), &mut errors);
@@ -282,14 +295,20 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert!(
-            told(json!({ RANGES: "10.0.0.0/8, 192.0.2.0/24", HINTS: "auto", MODE: "auto" }), json!({}))
-                .is_empty()
+            errors_before(
+                json!({ RANGES: "10.0.0.0/8, 192.0.2.0/24", HINTS: "auto", MODE: "auto" }),
+                json!({})
+            )
+            .is_empty()
         );
         assert_eq!(
-            told(json!({ HINTS: "auto", MODE: "none" }), json!({})),
+            errors_before(json!({ HINTS: "auto", MODE: "none" }), json!({})),
             [format!("metadata.annotations[{MODE}]")]
         );
-        assert_eq!(told(json!({ RANGES: "x" }), json!({})), [format!("metadata.annotations[{RANGES}]")]);
-        assert!(told(json!({ RANGES: "x" }), json!({ RANGES: "x" })).is_empty());
+        assert_eq!(
+            errors_before(json!({ RANGES: "x" }), json!({})),
+            [format!("metadata.annotations[{RANGES}]")]
+        );
+        assert!(errors_before(json!({ RANGES: "x" }), json!({ RANGES: "x" })).is_empty());
     }
 }

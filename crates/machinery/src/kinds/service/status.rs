@@ -5,34 +5,34 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
-use super::is_balancer;
+use super::is_load_balancer;
 use crate::check;
 use crate::view::{at, has, list, text};
 
-const POINTS: &str = "status.loadBalancer.ingress";
+const INGRESS: &str = "status.loadBalancer.ingress";
 
 /// Finds what is wrong with a new status.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let status = FieldPath::new("status");
     let balancer = status.child("loadBalancer");
     let path = balancer.child("ingress");
-    let points = list(new, POINTS);
-    if !is_balancer(at(new, "spec")) && !points.is_empty() {
-        let why = "may only be used when `spec.type` is 'LoadBalancer'";
-        errors.push(FieldError::forbidden(path, why));
+    let points = list(new, INGRESS);
+    if !is_load_balancer(at(new, "spec")) && !points.is_empty() {
+        let detail = "may only be used when `spec.type` is 'LoadBalancer'";
+        errors.push(FieldError::forbidden(path, detail));
         return;
     }
-    let kept: HashSet<&str> = list(old, POINTS).iter().map(|point| text(point, "ip")).collect();
+    let existing: HashSet<&str> = list(old, INGRESS).iter().map(|point| text(point, "ip")).collect();
     for (i, point) in points.iter().enumerate() {
-        self::point(point, &kept, &path.index(i), errors);
+        self::ingress_point(point, &existing, &path.index(i), errors);
     }
 }
 
-fn point(point: &Value, kept: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+fn ingress_point(point: &Value, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (ip, host) = (text(point, "ip"), text(point, "hostname"));
     let at_mode = path.child("ipMode");
     if !ip.is_empty() {
-        check::ip(ip, kept, &path.child("ip"), errors);
+        check::ip(ip, existing, &path.child("ip"), errors);
     }
     match (has(point, "ipMode"), ip.is_empty()) {
         (false, false) => {
@@ -45,9 +45,9 @@ fn point(point: &Value, kept: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut
         (false, true) => {}
     }
     if !host.is_empty() {
-        let place = path.child("hostname");
-        check::all(host, names::dns1123_subdomain(host), &place, errors);
-        check::not_an_address(host, &place, errors);
+        let at_field = path.child("hostname");
+        check::report_invalid(host, names::dns1123_subdomain(host), &at_field, errors);
+        check::not_an_ip(host, &at_field, errors);
     }
 }
 

@@ -6,19 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use super::addresses::same;
-use super::{has_node_ports, is_balancer, is_exposed, is_name, needs_health_check};
+use super::addresses::is_unchanged;
+use super::{has_node_ports, is_exposed, is_external_name, is_load_balancer, needs_health_check};
 use crate::view::{at, flag, has, int, list, list_mut, object_mut, text};
 
 const ALLOCATED: &str = "allocateLoadBalancerNodePorts";
 const HEALTH: &str = "healthCheckNodePort";
 
 /// Gives ports without a node port that of the port with the same name before.
-pub(super) fn keep_ports(new: &mut Value, old: &Value) {
-    let are_wanted = |spec: &Value| {
-        has_node_ports(spec) && (!is_balancer(spec) || !has(spec, ALLOCATED) || flag(spec, ALLOCATED))
+pub(super) fn keep_node_ports(new: &mut Value, old: &Value) {
+    let allocates = |spec: &Value| {
+        has_node_ports(spec) && (!is_load_balancer(spec) || !has(spec, ALLOCATED) || flag(spec, ALLOCATED))
     };
-    if are_wanted(new) && are_wanted(old) {
+    if allocates(new) && allocates(old) {
         let taken: BTreeSet<i64> = node_ports(new).intersection(&node_ports(old)).copied().collect();
         let named: BTreeMap<&str, i64> =
             list(old, "ports").iter().map(|port| (text(port, "name"), node_port(port))).collect();
@@ -31,7 +31,7 @@ pub(super) fn keep_ports(new: &mut Value, old: &Value) {
         }
     }
     if needs_health_check(new) && needs_health_check(old) && int(new, HEALTH).unwrap_or_default() == 0 {
-        crate::view::keep(new, old, HEALTH);
+        crate::view::restore_field(new, old, HEALTH);
     }
 }
 
@@ -39,35 +39,35 @@ pub(super) fn keep_ports(new: &mut Value, old: &Value) {
 pub(super) fn drop_unused(service: &mut Value, old: &Value) {
     let old = at(old, "spec");
     let Some(spec) = service.get_mut("spec") else { return };
-    let left = |had: fn(&Value) -> bool, spec: &Value| had(old) && !had(spec);
-    let mut gone: Vec<&[&str]> = Vec::new();
-    if left(|spec: &Value| !is_name(spec), spec) {
-        gone.extend([&["clusterIP", "clusterIPs"][..], &["ipFamilies"], &["ipFamilyPolicy"]]);
+    let no_longer = |had: fn(&Value) -> bool, spec: &Value| had(old) && !had(spec);
+    let mut unused: Vec<&[&str]> = Vec::new();
+    if no_longer(|spec: &Value| !is_external_name(spec), spec) {
+        unused.extend([&["clusterIP", "clusterIPs"][..], &["ipFamilies"], &["ipFamilyPolicy"]]);
     }
-    if left(needs_health_check, spec) {
-        gone.push(&[HEALTH]);
+    if no_longer(needs_health_check, spec) {
+        unused.push(&[HEALTH]);
     }
-    if left(is_balancer, spec) {
-        gone.extend([&[ALLOCATED][..], &["loadBalancerClass"]]);
+    if no_longer(is_load_balancer, spec) {
+        unused.extend([&[ALLOCATED][..], &["loadBalancerClass"]]);
     }
-    if left(is_exposed, spec) {
-        gone.push(&["externalTrafficPolicy"]);
+    if no_longer(is_exposed, spec) {
+        unused.push(&["externalTrafficPolicy"]);
     }
-    if left(has_node_ports, spec) && node_ports(spec).is_subset(&node_ports(old)) {
+    if no_longer(has_node_ports, spec) && node_ports(spec).is_subset(&node_ports(old)) {
         for port in list_mut(spec, "ports").iter_mut().filter_map(Value::as_object_mut) {
             port.remove("nodePort");
         }
     }
     if let Some(spec) = spec.as_object_mut() {
-        for names in gone {
-            if names.iter().all(|name| same(spec, old, name)) {
+        for names in unused {
+            if names.iter().all(|name| is_unchanged(spec, old, name)) {
                 for name in names {
                     spec.remove(*name);
                 }
             }
         }
     }
-    let is_balancer = is_balancer(spec);
+    let is_balancer = is_load_balancer(spec);
     if let (false, Some(status)) = (is_balancer, object_mut(service, "status")) {
         status.insert("loadBalancer".to_owned(), Value::Object(Map::new()));
     }
@@ -102,12 +102,12 @@ mod tests {
         ];
         for (ports, expected) in rows {
             let mut new = spec(ports);
-            keep_ports(&mut new, &old);
+            keep_node_ports(&mut new, &old);
             assert_eq!(list(&new, "ports").iter().map(node_port).collect::<Vec<_>>(), expected, "{new}");
         }
         let mut unwanted =
             json!({"type": "LoadBalancer", ALLOCATED: false, "ports": [{"name": "a", "port": 80}]});
-        keep_ports(&mut unwanted, &old);
+        keep_node_ports(&mut unwanted, &old);
         assert_eq!(node_port(&unwanted["ports"][0]), 0);
     }
 

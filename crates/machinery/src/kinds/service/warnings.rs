@@ -4,18 +4,18 @@ use coracle_api::{meta, names};
 use serde_json::Value;
 
 use super::rules::HINTS;
-use super::{is_headless, is_name};
+use super::{is_external_name, is_headless};
 use crate::view::{at, has, list, text};
 
 /// Warnings about a Service, in kube-apiserver's order.
-pub(super) fn of(object: &Value) -> Vec<String> {
+pub(super) fn for_spec(object: &Value) -> Vec<String> {
     let (spec, mut out) = (at(object, "spec"), Vec::new());
     if meta::annotation(object, HINTS).is_some() {
         out.push(format!(
             "annotation {HINTS} is deprecated, please use service.kubernetes.io/topology-mode instead"
         ));
     }
-    let (is_name, is_headless) = (is_name(spec), is_headless(spec));
+    let (is_name, is_headless) = (is_external_name(spec), is_headless(spec));
     addresses(spec, "clusterIPs", &mut out);
     if is_headless {
         for name in ["loadBalancerIP", "externalIPs"].into_iter().filter(|name| has(spec, name)) {
@@ -26,8 +26,8 @@ pub(super) fn of(object: &Value) -> Vec<String> {
         }
     }
     addresses(spec, "externalIPs", &mut out);
-    let outside = !list(spec, "externalIPs").is_empty();
-    if outside && !is_headless && !is_name {
+    let has_external_ips = !list(spec, "externalIPs").is_empty();
+    if has_external_ips && !is_headless && !is_name {
         out.push(
             "spec.externalIPs is deprecated and may no longer be implemented in some clusters".to_owned(),
         );
@@ -36,7 +36,7 @@ pub(super) fn of(object: &Value) -> Vec<String> {
     for (i, range) in list(spec, "loadBalancerSourceRanges").iter().filter_map(Value::as_str).enumerate() {
         out.extend(names::cidr_warnings(range, format!("spec.loadBalancerSourceRanges[{i}]")));
     }
-    if is_name && outside {
+    if is_name && has_external_ips {
         out.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".to_owned());
     }
     if !is_name && !text(spec, "externalName").is_empty() {
@@ -51,7 +51,7 @@ pub(super) fn of(object: &Value) -> Vec<String> {
 }
 
 /// Warnings about the status of a Service.
-pub(super) fn of_status(object: &Value) -> Vec<String> {
+pub(super) fn for_status(object: &Value) -> Vec<String> {
     let points = list(object, "status.loadBalancer.ingress").iter().enumerate();
     points
         .filter_map(|(i, point)| {
@@ -98,11 +98,11 @@ mod tests {
             ),
         ];
         for (spec, expected) in rows {
-            let told = of(&json!({ "spec": spec }));
+            let told = for_spec(&json!({ "spec": spec }));
             assert_eq!(told.len(), expected.len(), "{told:?}");
             assert!(told.iter().zip(expected).all(|(told, start)| told.starts_with(start)), "{told:?}");
         }
         let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "FD00::1"}, {"hostname": "a"}]}}});
-        assert_eq!(of_status(&status).len(), 1);
+        assert_eq!(for_status(&status).len(), 1);
     }
 }

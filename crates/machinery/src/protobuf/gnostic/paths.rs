@@ -61,7 +61,7 @@ fn parameters(out: &mut Vec<u8>, number: u32, parameters: &Value) {
 /// A body's message is its own; others differ in the numbers of what follows their name.
 fn parameter(out: &mut Vec<u8>, parameter: &Value) {
     let required = u64::from(parameter["required"] == true);
-    let (place, kind, unique) = match parameter["in"].as_str() {
+    let (variant, kind, unique) = match parameter["in"].as_str() {
         Some("body") => {
             return nested(out, 1, |out| {
                 put_text(out, 2, parameter.get("name"));
@@ -74,7 +74,7 @@ fn parameter(out: &mut Vec<u8>, parameter: &Value) {
         _ => (3, 6, 20),
     };
     nested(out, 2, |out| {
-        nested(out, place, |out| {
+        nested(out, variant, |out| {
             put_number(out, 1, required);
             put_text(out, 2, parameter.get("in"));
             put_text(out, 4, parameter.get("name"));

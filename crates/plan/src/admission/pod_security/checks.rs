@@ -29,12 +29,12 @@ pub(super) const BASELINE: [Check; 12] = [
 /// Those that hardened pods must meet besides.
 pub(super) const RESTRICTED: [Check; 7] = [
     escalation,
-    kept_capabilities,
-    hardened_proc_mount,
+    restricted_capabilities,
+    restricted_proc_mount,
     volume_types,
-    may_be_root,
-    is_root,
-    hardened_seccomp,
+    run_as_non_root,
+    run_as_user,
+    restricted_seccomp,
 ];
 
 /// Capabilities that containers may add at the baseline.
@@ -104,12 +104,12 @@ fn setting<'a>(owner: &'a Value, name: &str) -> Option<&'a Value> {
 }
 
 /// Whether the pod has users of its own: root in it is nobody on its node.
-fn has_own_users(pod: &Value, standard: LevelVersion) -> bool {
-    standard.has(35) && spec(pod).get("hostUsers") == Some(&Value::Bool(false))
+fn has_user_namespace(pod: &Value, standard: LevelVersion) -> bool {
+    standard.is_at_least(35) && spec(pod).get("hostUsers") == Some(&Value::Bool(false))
 }
 
 fn is_windows(pod: &Value, standard: LevelVersion) -> bool {
-    standard.has(25) && text(pod, "/spec/os/name") == "windows"
+    standard.is_at_least(25) && text(pod, "/spec/os/name") == "windows"
 }
 
 fn quoted(items: &[String]) -> String {
@@ -117,12 +117,15 @@ fn quoted(items: &[String]) -> String {
 }
 
 /// `container "a"` or `containers "a", "b"`.
-fn counted(noun: &str, items: &[String]) -> String {
+fn noun_list(noun: &str, items: &[String]) -> String {
     format!("{noun}{} {}", if items.len() == 1 { "" } else { "s" }, quoted(items))
 }
 
 /// The containers with which `find` finds something, if there are any, and all that it found.
-fn of_containers(pod: &Value, find: impl Fn(&Value) -> Vec<String>) -> Option<(Vec<String>, Vec<String>)> {
+fn find_in_containers(
+    pod: &Value,
+    find: impl Fn(&Value) -> Vec<String>,
+) -> Option<(Vec<String>, Vec<String>)> {
     let (mut names, mut found) = (Vec::new(), BTreeSet::new());
     for container in containers(spec(pod)) {
         let wrong = find(container);
@@ -135,28 +138,28 @@ fn of_containers(pod: &Value, find: impl Fn(&Value) -> Vec<String>) -> Option<(V
 }
 
 /// The same with the pod as a whole, and with its containers: who it is, and all that was found.
-fn of_all(pod: &Value, find: impl Fn(&Value) -> Vec<String>) -> (Vec<String>, Vec<String>) {
+fn find_in_pod(pod: &Value, find: impl Fn(&Value) -> Vec<String>) -> (Vec<String>, Vec<String>) {
     let mut found: BTreeSet<String> = find(spec(pod)).into_iter().collect();
-    let mut who: Vec<String> = (!found.is_empty()).then(|| "pod".to_owned()).into_iter().collect();
-    if let Some((names, more)) = of_containers(pod, find) {
-        who.push(counted("container", &names));
+    let mut offenders: Vec<String> = (!found.is_empty()).then(|| "pod".to_owned()).into_iter().collect();
+    if let Some((names, more)) = find_in_containers(pod, find) {
+        offenders.push(noun_list("container", &names));
         found.extend(more);
     }
-    (who, found.into_iter().collect())
+    (offenders, found.into_iter().collect())
 }
 
 /// All who break a rule, if anybody does.
-fn together(who: &[String]) -> Option<String> {
-    (!who.is_empty()).then(|| who.join(" and "))
+fn join_offenders(offenders: &[String]) -> Option<String> {
+    (!offenders.is_empty()).then(|| offenders.join(" and "))
 }
 
 /// Something that is wrong by itself.
-fn flagged(is_wrong: bool) -> Vec<String> {
-    if is_wrong { vec![String::new()] } else { Vec::new() }
+fn flagged(is_violation: bool) -> Vec<String> {
+    if is_violation { vec![String::new()] } else { Vec::new() }
 }
 
 /// The type of a profile that confines nothing.
-fn lax_profile(owner: &Value, name: &str) -> Vec<String> {
+fn forbidden_profile(owner: &Value, name: &str) -> Vec<String> {
     let profile = setting(owner, name).map(|profile| text(profile, "/type"));
     profile
         .filter(|ty| !matches!(*ty, "RuntimeDefault" | "Localhost"))
@@ -166,7 +169,7 @@ fn lax_profile(owner: &Value, name: &str) -> Vec<String> {
 }
 
 fn app_armor(pod: &Value, _: LevelVersion) -> Option<String> {
-    let (mut who, mut types) = of_all(pod, |owner| lax_profile(owner, "appArmorProfile"));
+    let (mut offenders, mut types) = find_in_pod(pod, |owner| forbidden_profile(owner, "appArmorProfile"));
     let annotations = pod.pointer("/metadata/annotations").and_then(Value::as_object).into_iter().flatten();
     let is_fine =
         |profile: &str| matches!(profile, "" | "runtime/default") || profile.starts_with("localhost/");
@@ -176,28 +179,28 @@ fn app_armor(pod: &Value, _: LevelVersion) -> Option<String> {
         .collect();
     if !old.is_empty() {
         old.sort();
-        who.push(if old.len() == 1 { "annotation" } else { "annotations" }.to_owned());
+        offenders.push(if old.len() == 1 { "annotation" } else { "annotations" }.to_owned());
         types.append(&mut old);
     }
     let noun = if types.len() == 1 { "profile" } else { "profiles" };
-    let (who, types) = (together(&who)?, quoted(&types));
-    Some(format!("forbidden AppArmor {noun} ({who} must not set AppArmor profile type to {types})"))
+    let (offenders, types) = (join_offenders(&offenders)?, quoted(&types));
+    Some(format!("forbidden AppArmor {noun} ({offenders} must not set AppArmor profile type to {types})"))
 }
 
 /// What a container adds to its capabilities that is not among `known`.
-fn added(container: &Value, known: &[&str]) -> Vec<String> {
+fn forbidden_capabilities(container: &Value, allowed: &[&str]) -> Vec<String> {
     let all = list(container, "/securityContext/capabilities/add").iter().filter_map(Value::as_str);
-    all.filter(|name| !known.contains(name)).map(str::to_owned).collect()
+    all.filter(|name| !allowed.contains(name)).map(str::to_owned).collect()
 }
 
 fn added_capabilities(pod: &Value, standard: LevelVersion) -> Option<String> {
-    if standard.level > Level::Baseline && standard.has(22) {
+    if standard.level > Level::Baseline && standard.is_at_least(22) {
         return None;
     }
-    let (names, extra) = of_containers(pod, |one| added(one, &CAPABILITIES))?;
-    let (who, extra) = (counted("container", &names), quoted(&extra));
-    let why = format!("{who} must not include {extra} in securityContext.capabilities.add");
-    Some(format!("non-default capabilities ({why})"))
+    let (names, extra) = find_in_containers(pod, |one| forbidden_capabilities(one, &CAPABILITIES))?;
+    let (offenders, extra) = (noun_list("container", &names), quoted(&extra));
+    let detail = format!("{offenders} must not include {extra} in securityContext.capabilities.add");
+    Some(format!("non-default capabilities ({detail})"))
 }
 
 fn host_namespaces(pod: &Value, _: LevelVersion) -> Option<String> {
@@ -210,18 +213,18 @@ fn host_namespaces(pod: &Value, _: LevelVersion) -> Option<String> {
 fn host_paths(pod: &Value, standard: LevelVersion) -> Option<String> {
     let volumes = list(pod, "/spec/volumes").iter().filter(|volume| volume.get("hostPath").is_some());
     let names: Vec<String> = volumes.map(|volume| text(volume, "/name").to_owned()).collect();
-    let is_told = standard.level == Level::Baseline && !names.is_empty();
-    is_told.then(|| format!("hostPath volumes ({})", counted("volume", &names)))
+    let is_reported = standard.level == Level::Baseline && !names.is_empty();
+    is_reported.then(|| format!("hostPath volumes ({})", noun_list("volume", &names)))
 }
 
 /// `container "a" uses thing` or `containers "a", "b" use things`, by how many there are of each.
 fn uses(names: &[String], thing: &str, things: usize) -> String {
     let verb = if names.len() == 1 { "uses" } else { "use" };
-    format!("{} {verb} {thing}{}", counted("container", names), if things == 1 { "" } else { "s" })
+    format!("{} {verb} {thing}{}", noun_list("container", names), if things == 1 { "" } else { "s" })
 }
 
 fn host_ports(pod: &Value, _: LevelVersion) -> Option<String> {
-    let (names, ports) = of_containers(pod, |one| {
+    let (names, ports) = find_in_containers(pod, |one| {
         let ports = list(one, "/ports").iter().filter_map(|port| port.get("hostPort")?.as_u64());
         ports.filter(|port| *port != 0).map(|port| port.to_string()).collect()
     })?;
@@ -229,10 +232,10 @@ fn host_ports(pod: &Value, _: LevelVersion) -> Option<String> {
 }
 
 fn probed_hosts(pod: &Value, standard: LevelVersion) -> Option<String> {
-    if !standard.has(34) {
+    if !standard.is_at_least(34) {
         return None;
     }
-    let (names, hosts) = of_containers(pod, |one| {
+    let (names, hosts) = find_in_containers(pod, |one| {
         let ways = PROBES
             .iter()
             .flat_map(|probe| ["httpGet", "tcpSocket"].map(|way| format!("/{probe}/{way}/host")));
@@ -244,29 +247,29 @@ fn probed_hosts(pod: &Value, standard: LevelVersion) -> Option<String> {
 
 fn privileged(pod: &Value, _: LevelVersion) -> Option<String> {
     let (names, _) =
-        of_containers(pod, |one| flagged(setting(one, "privileged") == Some(&Value::Bool(true))))?;
+        find_in_containers(pod, |one| flagged(setting(one, "privileged") == Some(&Value::Bool(true))))?;
     Some(format!(
         "privileged ({} must not set securityContext.privileged=true)",
-        counted("container", &names)
+        noun_list("container", &names)
     ))
 }
 
 fn proc_mount(pod: &Value, standard: LevelVersion) -> Option<String> {
-    let is_told_later = standard.level > Level::Baseline && standard.has(35);
-    if is_told_later || has_own_users(pod, standard) { None } else { unmasked(pod) }
+    let is_superseded = standard.level > Level::Baseline && standard.is_at_least(35);
+    if is_superseded || has_user_namespace(pod, standard) { None } else { unmasked(pod) }
 }
 
-fn hardened_proc_mount(pod: &Value, standard: LevelVersion) -> Option<String> {
-    if standard.has(35) { unmasked(pod) } else { None }
+fn restricted_proc_mount(pod: &Value, standard: LevelVersion) -> Option<String> {
+    if standard.is_at_least(35) { unmasked(pod) } else { None }
 }
 
 fn unmasked(pod: &Value) -> Option<String> {
-    let (names, masks) = of_containers(pod, |one| {
+    let (names, masks) = find_in_containers(pod, |one| {
         let mask = setting(one, "procMount").and_then(Value::as_str).filter(|mask| *mask != "Default");
         mask.map(str::to_owned).into_iter().collect()
     })?;
-    let (who, masks) = (counted("container", &names), quoted(&masks));
-    Some(format!("procMount ({who} must not set securityContext.procMount to {masks})"))
+    let (offenders, masks) = (noun_list("container", &names), quoted(&masks));
+    Some(format!("procMount ({offenders} must not set securityContext.procMount to {masks})"))
 }
 
 fn selinux(pod: &Value, _: LevelVersion) -> Option<String> {
@@ -277,51 +280,52 @@ fn selinux(pod: &Value, _: LevelVersion) -> Option<String> {
             .to_owned()
     };
     // Users and roles are told without their names.
-    let (who, found) = of_all(pod, |owner| {
+    let (offenders, found) = find_in_pod(pod, |owner| {
         let ty = Some(option(owner, "type")).filter(|ty| !SELINUX_TYPES.contains(&ty.as_str()));
         let named = ["user", "role"].into_iter().filter(|name| !option(owner, name).is_empty());
         ty.map(|ty| format!("type {ty}")).into_iter().chain(named.map(str::to_owned)).collect()
     });
     let types: Vec<String> =
         found.iter().filter_map(|one| one.strip_prefix("type ")).map(str::to_owned).collect();
-    let mut why: Vec<String> = Vec::new();
+    let mut detail: Vec<String> = Vec::new();
     if !types.is_empty() {
-        why.push(counted("type", &types));
+        detail.push(noun_list("type", &types));
     }
     let named = ["user", "role"].into_iter().filter(|name| found.iter().any(|one| one == name));
-    why.extend(named.map(|name| format!("{name} may not be set")));
-    let (who, why) = (together(&who)?, why.join("; "));
-    Some(format!("seLinuxOptions ({who} set forbidden securityContext.seLinuxOptions: {why})"))
+    detail.extend(named.map(|name| format!("{name} may not be set")));
+    let (offenders, detail) = (join_offenders(&offenders)?, detail.join("; "));
+    Some(format!("seLinuxOptions ({offenders} set forbidden securityContext.seLinuxOptions: {detail})"))
 }
 
 fn seccomp(pod: &Value, standard: LevelVersion) -> Option<String> {
-    if standard.level > Level::Baseline && standard.has(19) { None } else { unconfined(pod) }
+    if standard.level > Level::Baseline && standard.is_at_least(19) { None } else { unconfined(pod) }
 }
 
 fn unconfined(pod: &Value) -> Option<String> {
-    let (who, types) = of_all(pod, |owner| lax_profile(owner, "seccompProfile"));
-    let (who, types) = (together(&who)?, quoted(&types));
-    Some(format!("seccompProfile ({who} must not set securityContext.seccompProfile.type to {types})"))
+    let (offenders, types) = find_in_pod(pod, |owner| forbidden_profile(owner, "seccompProfile"));
+    let (offenders, types) = (join_offenders(&offenders)?, quoted(&types));
+    Some(format!("seccompProfile ({offenders} must not set securityContext.seccompProfile.type to {types})"))
 }
 
 /// Whether a kernel setting belongs to the pod alone.
-pub(crate) fn is_own_sysctl(name: &str) -> bool {
-    SYSCTLS.iter().any(|(known, _)| *known == name)
+pub(crate) fn is_safe_sysctl(name: &str) -> bool {
+    SYSCTLS.iter().any(|(allowed, _)| *allowed == name)
 }
 
 fn sysctls(pod: &Value, standard: LevelVersion) -> Option<String> {
-    let is_own = |name: &str| SYSCTLS.iter().any(|(known, since)| *known == name && standard.has(*since));
+    let is_safe =
+        |name: &str| SYSCTLS.iter().any(|(allowed, since)| *allowed == name && standard.is_at_least(*since));
     let names = list(pod, "/spec/securityContext/sysctls").iter().map(|one| text(one, "/name"));
-    let names: Vec<&str> = names.filter(|name| !is_own(name)).collect();
+    let names: Vec<&str> = names.filter(|name| !is_safe(name)).collect();
     (!names.is_empty()).then(|| format!("forbidden sysctls ({})", names.join(", ")))
 }
 
 fn host_process(pod: &Value, _: LevelVersion) -> Option<String> {
-    let (who, _) = of_all(pod, |owner| {
+    let (offenders, _) = find_in_pod(pod, |owner| {
         flagged(setting(owner, "windowsOptions/hostProcess") == Some(&Value::Bool(true)))
     });
-    let who = together(&who)?;
-    Some(format!("hostProcess ({who} must not set securityContext.windowsOptions.hostProcess=true)"))
+    let offenders = join_offenders(&offenders)?;
+    Some(format!("hostProcess ({offenders} must not set securityContext.windowsOptions.hostProcess=true)"))
 }
 
 fn escalation(pod: &Value, standard: LevelVersion) -> Option<String> {
@@ -329,26 +333,28 @@ fn escalation(pod: &Value, standard: LevelVersion) -> Option<String> {
         return None;
     }
     let lacks = |one: &Value| setting(one, "allowPrivilegeEscalation") != Some(&Value::Bool(false));
-    let (names, _) = of_containers(pod, |one| flagged(lacks(one)))?;
-    let why = "must set securityContext.allowPrivilegeEscalation=false";
-    Some(format!("allowPrivilegeEscalation != false ({} {why})", counted("container", &names)))
+    let (names, _) = find_in_containers(pod, |one| flagged(lacks(one)))?;
+    let detail = "must set securityContext.allowPrivilegeEscalation=false";
+    Some(format!("allowPrivilegeEscalation != false ({} {detail})", noun_list("container", &names)))
 }
 
-fn kept_capabilities(pod: &Value, standard: LevelVersion) -> Option<String> {
-    if is_windows(pod, standard) || !standard.has(22) {
+fn restricted_capabilities(pod: &Value, standard: LevelVersion) -> Option<String> {
+    if is_windows(pod, standard) || !standard.is_at_least(22) {
         return None;
     }
     let keeps =
         |one: &Value| !list(one, "/securityContext/capabilities/drop").iter().any(|name| name == "ALL");
-    let keeps = of_containers(pod, |one| flagged(keeps(one))).map(|(names, _)| {
-        format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", counted("container", &names))
+    let keeps = find_in_containers(pod, |one| flagged(keeps(one))).map(|(names, _)| {
+        format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", noun_list("container", &names))
     });
-    let adds = of_containers(pod, |one| added(one, &["NET_BIND_SERVICE"])).map(|(names, extra)| {
-        let (who, extra) = (counted("container", &names), quoted(&extra));
-        format!("{who} must not include {extra} in securityContext.capabilities.add")
-    });
-    let why: Vec<String> = keeps.into_iter().chain(adds).collect();
-    (!why.is_empty()).then(|| format!("unrestricted capabilities ({})", why.join("; ")))
+    let adds = find_in_containers(pod, |one| forbidden_capabilities(one, &["NET_BIND_SERVICE"])).map(
+        |(names, extra)| {
+            let (offenders, extra) = (noun_list("container", &names), quoted(&extra));
+            format!("{offenders} must not include {extra} in securityContext.capabilities.add")
+        },
+    );
+    let detail: Vec<String> = keeps.into_iter().chain(adds).collect();
+    (!detail.is_empty()).then(|| format!("unrestricted capabilities ({})", detail.join("; ")))
 }
 
 fn volume_types(pod: &Value, _: LevelVersion) -> Option<String> {
@@ -367,46 +373,49 @@ fn volume_types(pod: &Value, _: LevelVersion) -> Option<String> {
     }
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let types: Vec<String> = types.into_iter().collect();
-    let (who, types) = (counted("volume", &names), counted("restricted volume type", &types));
-    Some(format!("restricted volume types ({who} {verb} {types})"))
+    let (offenders, types) = (noun_list("volume", &names), noun_list("restricted volume type", &types));
+    Some(format!("restricted volume types ({offenders} {verb} {types})"))
 }
 
-fn may_be_root(pod: &Value, standard: LevelVersion) -> Option<String> {
-    if has_own_users(pod, standard) {
+fn run_as_non_root(pod: &Value, standard: LevelVersion) -> Option<String> {
+    if has_user_namespace(pod, standard) {
         return None;
     }
     let non_root = |owner: &Value| setting(owner, "runAsNonRoot").and_then(Value::as_bool);
-    let (who, _) = of_all(pod, |owner| flagged(non_root(owner) == Some(false)));
-    if let Some(who) = together(&who) {
-        return Some(format!("runAsNonRoot != true ({who} must not set securityContext.runAsNonRoot=false)"));
+    let (offenders, _) = find_in_pod(pod, |owner| flagged(non_root(owner) == Some(false)));
+    if let Some(offenders) = join_offenders(&offenders) {
+        return Some(format!(
+            "runAsNonRoot != true ({offenders} must not set securityContext.runAsNonRoot=false)"
+        ));
     }
     if non_root(spec(pod)).is_some() {
         return None;
     }
-    let (names, _) = of_containers(pod, |one| flagged(non_root(one).is_none()))?;
-    let who = counted("container", &names);
-    Some(format!("runAsNonRoot != true (pod or {who} must set securityContext.runAsNonRoot=true)"))
+    let (names, _) = find_in_containers(pod, |one| flagged(non_root(one).is_none()))?;
+    let offenders = noun_list("container", &names);
+    Some(format!("runAsNonRoot != true (pod or {offenders} must set securityContext.runAsNonRoot=true)"))
 }
 
-fn is_root(pod: &Value, standard: LevelVersion) -> Option<String> {
-    if !standard.has(23) || has_own_users(pod, standard) {
+fn run_as_user(pod: &Value, standard: LevelVersion) -> Option<String> {
+    if !standard.is_at_least(23) || has_user_namespace(pod, standard) {
         return None;
     }
-    let (who, _) = of_all(pod, |owner| flagged(setting(owner, "runAsUser").is_some_and(|user| user == 0)));
-    together(&who).map(|who| format!("runAsUser=0 ({who} must not set runAsUser=0)"))
+    let (offenders, _) =
+        find_in_pod(pod, |owner| flagged(setting(owner, "runAsUser").is_some_and(|user| user == 0)));
+    join_offenders(&offenders).map(|offenders| format!("runAsUser=0 ({offenders} must not set runAsUser=0)"))
 }
 
-fn hardened_seccomp(pod: &Value, standard: LevelVersion) -> Option<String> {
-    if is_windows(pod, standard) || !standard.has(19) {
+fn restricted_seccomp(pod: &Value, standard: LevelVersion) -> Option<String> {
+    if is_windows(pod, standard) || !standard.is_at_least(19) {
         return None;
     }
-    if let Some(told) = unconfined(pod) {
-        return Some(told);
+    if let Some(violation) = unconfined(pod) {
+        return Some(violation);
     }
     if setting(spec(pod), "seccompProfile").is_some() {
         return None;
     }
-    let (names, _) = of_containers(pod, |one| flagged(setting(one, "seccompProfile").is_none()))?;
-    let why = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
-    Some(format!("seccompProfile (pod or {} {why})", counted("container", &names)))
+    let (names, _) = find_in_containers(pod, |one| flagged(setting(one, "seccompProfile").is_none()))?;
+    let detail = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
+    Some(format!("seccompProfile (pod or {} {detail})", noun_list("container", &names)))
 }

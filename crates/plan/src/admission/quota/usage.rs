@@ -6,7 +6,7 @@ use coracle_api::time;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use super::{Amounts, DEVICE_CLASS, PLAIN, STORAGE_CLASS, add, list, text};
+use super::{Amounts, DEVICE_CLASS, LEGACY_COUNTS, STORAGE_CLASS, add, list, text};
 
 /// On claims of older clients: the storage class.
 const STORAGE_CLASS_BETA: &str = "volume.beta.kubernetes.io/storage-class";
@@ -25,26 +25,26 @@ pub(super) fn usage(group: &str, plural: &str, object: &Value, now: Timestamp) -
     add(&mut amounts, counted, one());
     match (group, plural) {
         // One that has ended is an object still, and nothing else.
-        ("", "pods") if has_ended(object) || is_overdue(object, now) => return amounts,
+        ("", "pods") if is_terminal(object) || is_stuck_terminating(object, now) => return amounts,
         ("", "pods") => pod(object, &mut amounts),
         ("", "services") => service(object, &mut amounts),
         ("", "persistentvolumeclaims") => claim(object, &mut amounts),
         ("resource.k8s.io", "resourceclaims") => devices(object, &mut amounts),
         _ => {}
     }
-    if group.is_empty() && PLAIN.contains(&plural) {
+    if group.is_empty() && LEGACY_COUNTS.contains(&plural) {
         add(&mut amounts, plural, one());
     }
     amounts
 }
 
-fn has_ended(pod: &Value) -> bool {
+fn is_terminal(pod: &Value) -> bool {
     matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
 }
 
 /// Whether a pod should have been gone for as long as it was given to end: its node may be lost, and its
 /// successor needs the room.
-pub(super) fn is_overdue(pod: &Value, now: Timestamp) -> bool {
+pub(super) fn is_stuck_terminating(pod: &Value, now: Timestamp) -> bool {
     let deletion = time::parse(text(pod, "/metadata/deletionTimestamp"));
     let grace = pod.pointer("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64);
     let (Some(deletion), Some(grace)) = (deletion, grace) else { return false };
@@ -52,7 +52,7 @@ pub(super) fn is_overdue(pod: &Value, now: Timestamp) -> bool {
 }
 
 fn pod(pod: &Value, amounts: &mut Amounts) {
-    for (name, amount) in total(pod, "requests") {
+    for (name, amount) in pod_resources(pod, "requests") {
         match name.as_str() {
             "cpu" | "memory" | "ephemeral-storage" => add(amounts, name.clone(), amount),
             name if name.starts_with("hugepages-") => add(amounts, name, amount),
@@ -60,7 +60,7 @@ fn pod(pod: &Value, amounts: &mut Amounts) {
         }
         add(amounts, format!("requests.{name}"), amount);
     }
-    for (name, amount) in total(pod, "limits") {
+    for (name, amount) in pod_resources(pod, "limits") {
         if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") {
             add(amounts, format!("limits.{name}"), amount);
         }
@@ -69,30 +69,30 @@ fn pod(pod: &Value, amounts: &mut Amounts) {
 
 /// The requests or limits of a pod as a whole. What runs at the same time is added; an init container runs
 /// beside the sidecars before it.
-fn total(pod: &Value, sort: &str) -> Amounts {
-    let (mut sum, mut sidecars, mut most) = (Amounts::new(), Amounts::new(), Amounts::new());
+fn pod_resources(pod: &Value, field: &str) -> Amounts {
+    let (mut sum, mut sidecars, mut peak) = (Amounts::new(), Amounts::new(), Amounts::new());
     for container in list(pod, "/spec/containers") {
-        add_all(&mut sum, &of_container(pod, container, sort));
+        add_all(&mut sum, &container_resources(pod, container, field));
     }
     for container in list(pod, "/spec/initContainers") {
-        let own = of_container(pod, container, sort);
+        let own = container_resources(pod, container, field);
         let mut beside = sidecars.clone();
         add_all(&mut beside, &own);
         if text(container, "/restartPolicy") == "Always" {
             add_all(&mut sum, &own);
             sidecars.clone_from(&beside);
         }
-        raise(&mut most, beside);
+        merge_max(&mut peak, beside);
     }
-    raise(&mut sum, most);
-    for (name, amount) in amounts_at(pod, &format!("/spec/resources/{sort}")) {
+    merge_max(&mut sum, peak);
+    for (name, amount) in amounts_at(pod, &format!("/spec/resources/{field}")) {
         if matches!(name.as_str(), "cpu" | "memory") || name.starts_with("hugepages-") {
             sum.insert(name, amount);
         }
     }
     for (name, amount) in amounts_at(pod, "/spec/overhead") {
         // Where there is no limit, overhead makes none.
-        if sort == "requests" || sum.get(&name).is_some_and(|limit| !limit.is_zero()) {
+        if field == "requests" || sum.get(&name).is_some_and(|limit| !limit.is_zero()) {
             add(&mut sum, name, amount);
         }
     }
@@ -100,22 +100,26 @@ fn total(pod: &Value, sort: &str) -> Amounts {
 }
 
 /// What a container asks for, or still has after it was resized, whichever is more.
-fn of_container(pod: &Value, container: &Value, sort: &str) -> Amounts {
+fn container_resources(pod: &Value, container: &Value, field: &str) -> Amounts {
     let statuses = ["/status/containerStatuses", "/status/initContainerStatuses"];
     let name = text(container, "/name");
     let status = statuses.iter().flat_map(|at| list(pod, at)).find(|status| text(status, "/name") == name);
     let conditions = list(pod, "/status/conditions").iter();
     let mut resizes = conditions.filter(|condition| text(condition, "/type") == "PodResizePending");
-    let is_refused = resizes.any(|condition| text(condition, "/reason") == "Infeasible");
+    let is_infeasible = resizes.any(|condition| text(condition, "/reason") == "Infeasible");
 
-    let mut had = status.map(|status| amounts_at(status, &format!("/resources/{sort}"))).unwrap_or_default();
-    if sort == "requests" {
-        raise(&mut had, status.map(|status| amounts_at(status, "/allocatedResources")).unwrap_or_default());
+    let mut actual =
+        status.map(|status| amounts_at(status, &format!("/resources/{field}"))).unwrap_or_default();
+    if field == "requests" {
+        merge_max(
+            &mut actual,
+            status.map(|status| amounts_at(status, "/allocatedResources")).unwrap_or_default(),
+        );
     }
-    if !is_refused || had.is_empty() {
-        raise(&mut had, amounts_at(container, &format!("/resources/{sort}")));
+    if !is_infeasible || actual.is_empty() {
+        merge_max(&mut actual, amounts_at(container, &format!("/resources/{field}")));
     }
-    had
+    actual
 }
 
 fn amounts_at(object: &Value, pointer: &str) -> Amounts {
@@ -126,25 +130,25 @@ fn add_all(sum: &mut Amounts, more: &Amounts) {
     more.iter().for_each(|(name, amount)| add(sum, name.clone(), *amount));
 }
 
-fn raise(sum: &mut Amounts, other: Amounts) {
+fn merge_max(sum: &mut Amounts, other: Amounts) {
     for (name, amount) in other {
-        let most = sum.entry(name).or_insert(amount);
-        *most = (*most).max(amount);
+        let peak = sum.entry(name).or_insert(amount);
+        *peak = (*peak).max(amount);
     }
 }
 
 fn service(service: &Value, amounts: &mut Amounts) {
     let ports = list(service, "/spec/ports");
     let kind = text(service, "/spec/type");
-    let is_balanced = kind == "LoadBalancer";
-    if is_balanced {
+    let is_load_balancer = kind == "LoadBalancer";
+    if is_load_balancer {
         add(amounts, "services.loadbalancers", one());
     }
-    if !is_balanced && kind != "NodePort" {
+    if !is_load_balancer && kind != "NodePort" {
         return;
     }
-    let are_allocated =
-        !is_balanced || service.pointer("/spec/allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
+    let are_allocated = !is_load_balancer
+        || service.pointer("/spec/allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
     let has_own = |port: &&Value| port.get("nodePort").and_then(Value::as_i64).is_some_and(|port| port != 0);
     let count = if are_allocated { ports.len() } else { ports.iter().filter(has_own).count() };
     add(amounts, "services.nodeports", Quantity::from_units(count as i64, Format::Decimal));
@@ -189,10 +193,10 @@ fn devices(claim: &Value, amounts: &mut Amounts) {
         Amounts::from([(name, Quantity::from_units(count, Format::Decimal))])
     };
     for request in list(claim, "/spec/devices/requests") {
-        let mut most = Amounts::new();
+        let mut peak = Amounts::new();
         let alternatives = list(request, "/firstAvailable").iter().chain(request.get("exactly"));
-        alternatives.for_each(|alternative| raise(&mut most, count(alternative)));
-        add_all(amounts, &most);
+        alternatives.for_each(|alternative| merge_max(&mut peak, count(alternative)));
+        add_all(amounts, &peak);
     }
 }
 
@@ -202,7 +206,7 @@ mod tests {
     use serde_json::json;
 
     /// What an object takes, written as `name=amount` with spaces between.
-    fn taken(group: &str, plural: &str, object: &Value) -> String {
+    fn format_usage(group: &str, plural: &str, object: &Value) -> String {
         let now = "2026-01-01T01:00:00Z".parse().unwrap();
         let amounts = usage(group, plural, object, now);
         amounts.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(" ")
@@ -211,7 +215,7 @@ mod tests {
     #[test]
     fn every_pod_is_an_object_and_those_that_run_take_more() {
         let pod = |status: Value, metadata: Value| {
-            taken(
+            format_usage(
                 "",
                 "pods",
                 &json!({ "metadata": metadata, "status": status, "spec": { "containers": [
@@ -230,10 +234,10 @@ mod tests {
     #[test]
     fn pods_take_what_runs_at_the_same_time() {
         let pod = |spec: Value, status: Value| {
-            let taken = taken("", "pods", &json!({ "spec": spec, "status": status }));
+            let taken = format_usage("", "pods", &json!({ "spec": spec, "status": status }));
             taken.replace("count/pods=1 ", "").replace("pods=1 ", "")
         };
-        let container = |name: &str, sort: &str, memory: &str| json!({ "name": name, "resources": { sort: { "memory": memory } } });
+        let container = |name: &str, field: &str, memory: &str| json!({ "name": name, "resources": { field: { "memory": memory } } });
         let mut sidecar = container("s", "requests", "3");
         sidecar["restartPolicy"] = "Always".into();
         let init = container("i", "requests", "9");
@@ -267,7 +271,7 @@ mod tests {
     #[test]
     fn services_take_the_node_ports_that_they_get() {
         let service = |kind: &str, allocate: bool| {
-            taken(
+            format_usage(
                 "",
                 "services",
                 &json!({ "spec": { "type": kind, "allocateLoadBalancerNodePorts": allocate,
@@ -286,7 +290,7 @@ mod tests {
         let claim = json!({ "spec": { "storageClassName": "gold", "resources": { "requests": { "storage": "1" } } },
             "status": { "allocatedResources": { "storage": "2500m" } } });
         assert_eq!(
-            taken("", "persistentvolumeclaims", &claim),
+            format_usage("", "persistentvolumeclaims", &claim),
             "count/persistentvolumeclaims=1 gold.storageclass.storage.k8s.io/persistentvolumeclaims=1 \
              gold.storageclass.storage.k8s.io/requests.storage=3 persistentvolumeclaims=1 requests.storage=3"
         );
@@ -296,10 +300,13 @@ mod tests {
             { "firstAvailable": [exactly("a", 1), exactly("a", 3), { "deviceClassName": "b", "allocationMode": "All" }] },
         ] } } });
         assert_eq!(
-            taken("resource.k8s.io", "resourceclaims", &claim),
+            format_usage("resource.k8s.io", "resourceclaims", &claim),
             "a.deviceclass.resource.k8s.io/devices=5 b.deviceclass.resource.k8s.io/devices=32 \
              count/resourceclaims.resource.k8s.io=1"
         );
-        assert_eq!(taken("coordination.k8s.io", "leases", &json!({})), "count/leases.coordination.k8s.io=1");
+        assert_eq!(
+            format_usage("coordination.k8s.io", "leases", &json!({})),
+            "count/leases.coordination.k8s.io=1"
+        );
     }
 }

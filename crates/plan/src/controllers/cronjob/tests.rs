@@ -44,34 +44,34 @@ fn job(of: &CronJob, name: &str, outcome: Option<&str>, minute: i64) -> Job {
 fn step(cron_job: &mut CronJob, jobs: &[Job], now: &str) -> (Plan, Vec<String>) {
     let jobs = jobs.iter().cloned().map(Arc::new).collect();
     let plan = plan(&Snapshot { cron_job: Arc::new(cron_job.clone()), jobs }, time(now));
-    let mut told = Vec::new();
+    let mut summary = Vec::new();
     for action in &plan.actions {
         match action {
             Action::Write(Write::Update { object, .. }) => {
                 cron_job.status = serde_json::from_value(object["status"].clone()).unwrap();
             }
-            Action::Write(write) => told.push(format!("{} {}", write.verb(), write.name())),
-            Action::Event { reason, .. } => told.push((*reason).to_owned()),
+            Action::Write(write) => summary.push(format!("{} {}", write.verb(), write.name())),
+            Action::Event { reason, .. } => summary.push((*reason).to_owned()),
             Action::Batch(_) => panic!("one after the other"),
         }
     }
-    (plan, told)
+    (plan, summary)
 }
 
 /// The name of the Job that is due at this time.
-fn named(at: &str) -> String {
+fn job_name(at: &str) -> String {
     format!("report-{}", time(at).as_second() / 60)
 }
 
 #[test]
 fn a_job_is_made_when_it_is_due_and_only_then() {
     let mut hourly = cron_job(|_| {});
-    let (plan, told) = step(&mut hourly, &[], "2026-03-01T12:30:00Z");
-    assert!(told.is_empty());
+    let (plan, summary) = step(&mut hourly, &[], "2026-03-01T12:30:00Z");
+    assert!(summary.is_empty());
     assert_eq!(plan.requeue_at, Some(time("2026-03-01T13:00:00Z")));
-    let (plan, told) = step(&mut hourly, &[], "2026-03-01T13:00:00.1Z");
-    let name = named("2026-03-01T13:00:00Z");
-    assert_eq!(told, [format!("create {name}")]);
+    let (plan, summary) = step(&mut hourly, &[], "2026-03-01T13:00:00.1Z");
+    let name = job_name("2026-03-01T13:00:00Z");
+    assert_eq!(summary, [format!("create {name}")]);
     assert_eq!(plan.requeue_at, Some(time("2026-03-01T14:00:00Z")));
     let Some(Write::Create { object, .. }) = plan.writes().next() else { panic!() };
     assert_eq!(object["metadata"]["annotations"][SCHEDULED_AT], "2026-03-01T13:00:00Z");
@@ -84,7 +84,7 @@ fn a_job_is_made_when_it_is_due_and_only_then() {
 #[test]
 fn a_job_that_was_made_but_not_noted_is_not_made_again() {
     let mut hourly = cron_job(|_| {});
-    let made = job(&hourly, &named("2026-03-01T13:00:00Z"), None, 60);
+    let made = job(&hourly, &job_name("2026-03-01T13:00:00Z"), None, 60);
     assert!(step(&mut hourly, &[made], "2026-03-01T13:00:01Z").1.is_empty());
     let noted = hourly.status.unwrap().last_schedule_time.unwrap();
     assert_eq!(noted.0, time("2026-03-01T13:00:00Z"));
@@ -93,19 +93,22 @@ fn a_job_that_was_made_but_not_noted_is_not_made_again() {
 #[test]
 fn of_missed_times_the_latest_is_made_up_for_within_the_deadline() {
     let mut late = cron_job(|_| {});
-    let (_, told) = step(&mut late, &[], "2026-03-01T17:30:00Z");
-    assert_eq!(told, [format!("create {}", named("2026-03-01T17:00:00Z"))]);
+    let (_, summary) = step(&mut late, &[], "2026-03-01T17:30:00Z");
+    assert_eq!(summary, [format!("create {}", job_name("2026-03-01T17:00:00Z"))]);
     let mut strict = cron_job(|spec| spec.starting_deadline_seconds = Some(600));
     assert!(step(&mut strict, &[], "2026-03-01T17:30:00Z").1.is_empty());
     assert_eq!(step(&mut strict, &[], "2026-03-01T18:05:00Z").1.len(), 1);
     let mut forgotten = cron_job(|_| {});
-    let (_, told) = step(&mut forgotten, &[], "2026-04-01T00:30:00Z");
-    assert_eq!(told, ["TooManyMissedTimes".to_owned(), format!("create {}", named("2026-04-01T00:00:00Z"))]);
+    let (_, summary) = step(&mut forgotten, &[], "2026-04-01T00:30:00Z");
+    assert_eq!(
+        summary,
+        ["TooManyMissedTimes".to_owned(), format!("create {}", job_name("2026-04-01T00:00:00Z"))]
+    );
 }
 
 #[test]
 fn a_job_that_still_runs_is_joined_waited_for_or_replaced() {
-    let due = format!("create {}", named("2026-03-01T14:00:00Z"));
+    let due = format!("create {}", job_name("2026-03-01T14:00:00Z"));
     let table: [(&str, &[&str]); 3] =
         [("Allow", &[&due]), ("Forbid", &["JobAlreadyActive"]), ("Replace", &["delete running", &due])];
     for (policy, expected) in table {
@@ -117,14 +120,14 @@ fn a_job_that_still_runs_is_joined_waited_for_or_replaced() {
         let running = job(&one, "running", None, 60);
         assert_eq!(step(&mut one, &[running], "2026-03-01T14:00:01Z").1, expected, "{policy}");
         if policy == "Replace" {
-            let told = step(&mut one, &[], "2026-03-01T14:00:02Z").1;
-            assert_eq!(told, Vec::<String>::new(), "nobody misses what was replaced");
+            let summary = step(&mut one, &[], "2026-03-01T14:00:02Z").1;
+            assert_eq!(summary, Vec::<String>::new(), "nobody misses what was replaced");
         }
         // What was forbidden is made up for when the other has ended.
         if policy == "Forbid" {
             let ended = job(&one, "running", Some("Complete"), 125);
-            let told = step(&mut one, &[ended], "2026-03-01T14:05:00Z").1;
-            assert_eq!(told, ["SawCompletedJob".to_owned(), due.clone()]);
+            let summary = step(&mut one, &[ended], "2026-03-01T14:05:00Z").1;
+            assert_eq!(summary, ["SawCompletedJob".to_owned(), due.clone()]);
         }
     }
 }
@@ -143,8 +146,8 @@ fn history_is_kept_within_its_limits() {
         ended("bad-1", "Failed", 1),
         ended("bad-2", "Failed", 2),
     ];
-    let (plan, told) = step(&mut one, &jobs, "2026-03-01T20:00:00Z");
-    assert_eq!(told, ["delete good-1", "delete bad-1"]);
+    let (plan, summary) = step(&mut one, &jobs, "2026-03-01T20:00:00Z");
+    assert_eq!(summary, ["delete good-1", "delete bad-1"]);
     assert_eq!(plan.requeue_at, None, "suspended");
     assert_eq!(one.status.unwrap().last_successful_time.unwrap().0, time("2026-03-01T12:03:00Z"));
 }
@@ -156,8 +159,8 @@ fn times_are_those_of_the_zone() {
         spec.time_zone = Some("Europe/Berlin".into());
     });
     assert!(step(&mut berlin, &[], "2026-03-01T14:29:59Z").1.is_empty());
-    let (plan, told) = step(&mut berlin, &[], "2026-03-01T14:30:00Z");
-    assert_eq!(told.len(), 1);
+    let (plan, summary) = step(&mut berlin, &[], "2026-03-01T14:30:00Z");
+    assert_eq!(summary.len(), 1);
     let Some(Write::Create { object, .. }) = plan.writes().next() else { panic!() };
     assert_eq!(object["metadata"]["annotations"][SCHEDULED_AT], "2026-03-01T15:30:00+01:00");
     let mut nowhere = cron_job(|spec| spec.time_zone = Some("Moon/Base".into()));

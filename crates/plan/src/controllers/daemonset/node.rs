@@ -9,7 +9,7 @@ use crate::node_selector::{matches_required, named_nodes};
 use crate::taint::tolerates;
 
 /// What daemons tolerate besides what their template says: key and effect.
-const TROUBLES: [(&str, &str); 6] = [
+const DAEMON_TOLERATIONS: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
     ("node.kubernetes.io/disk-pressure", "NoSchedule"),
@@ -24,16 +24,16 @@ const NO_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoS
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fit {
     /// A new one.
-    pub(super) takes: bool,
+    pub(super) should_run: bool,
     /// One that is there.
-    pub(super) may_stay: bool,
+    pub(super) may_keep_running: bool,
 }
 
 /// Adds the tolerations of daemons.
-pub(super) fn tolerate_trouble(spec: &mut PodSpec) {
+pub(super) fn add_daemon_tolerations(spec: &mut PodSpec) {
     let host = spec.host_network == Some(true);
     let tolerations = spec.tolerations.get_or_insert_default();
-    for (key, effect) in TROUBLES.into_iter().chain(host.then_some(NO_NETWORK)) {
+    for (key, effect) in DAEMON_TOLERATIONS.into_iter().chain(host.then_some(NO_NETWORK)) {
         let toleration = Toleration {
             key: Some(key.to_owned()),
             operator: Some("Exists".to_owned()),
@@ -51,18 +51,18 @@ pub(super) fn fit(spec: &PodSpec, node: &Node) -> Fit {
     let named = spec.node_name.as_deref().filter(|name| !name.is_empty());
     if named.is_some_and(|name| Some(name) != node.metadata.name.as_deref()) || !matches_required(spec, node)
     {
-        return Fit { takes: false, may_stay: false };
+        return Fit { should_run: false, may_keep_running: false };
     }
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-    let keeps_out = |effects: &[&str]| {
+    let has_untolerated = |effects: &[&str]| {
         taints.iter().filter(|taint| effects.contains(&taint.effect.as_str())).any(|taint| {
             let tolerations = spec.tolerations.iter().flatten();
             !tolerations.into_iter().any(|one| tolerates(one, taint))
         })
     };
     // Also where all taints are tolerated: a rollout would wait for a node that is away.
-    let takes = !keeps_out(&["NoSchedule", "NoExecute"]) && !is_node_away(node);
-    Fit { takes, may_stay: !keeps_out(&["NoExecute"]) }
+    let should_run = !has_untolerated(&["NoSchedule", "NoExecute"]) && !is_node_away(node);
+    Fit { should_run, may_keep_running: !has_untolerated(&["NoExecute"]) }
 }
 
 /// Has the scheduler put the pod on this node. What the template requires of nodes was looked at
@@ -80,7 +80,7 @@ pub(super) fn pin_to_node(spec: &mut PodSpec, node: &str) {
 }
 
 /// The node that a daemon's pod is on or meant for.
-pub(super) fn of(pod: &Pod) -> Option<&str> {
+pub(super) fn target_node(pod: &Pod) -> Option<&str> {
     let spec = pod.spec.as_ref()?;
     let bound = spec.node_name.as_deref().filter(|name| !name.is_empty());
     bound.or_else(|| named_nodes(spec)?.first().copied())

@@ -10,8 +10,8 @@ use crate::reason::Reason;
 
 impl<'a> Cx<'a> {
     /// How many nodes may have two pods, and how many may be without an available one.
-    fn limits(&self, places: &[NodePods<'a>]) -> (usize, usize) {
-        let desired = places.iter().filter(|place| place.fit.takes).count();
+    fn limits(&self, node_pods: &[NodePods<'a>]) -> (usize, usize) {
+        let desired = node_pods.iter().filter(|entry| entry.fit.should_run).count();
         let desired = i32::try_from(desired).unwrap_or(i32::MAX);
         let strategy = self.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.clone()).unwrap_or_default();
@@ -61,51 +61,51 @@ impl<'a> Cx<'a> {
     }
 
     /// The next steps of a rollout.
-    pub(super) fn roll(&self, places: &[NodePods<'a>], plan: &mut Plan) -> PodChanges<'a> {
+    pub(super) fn rolling_update(&self, node_pods: &[NodePods<'a>], plan: &mut Plan) -> PodChanges<'a> {
         if !self.is_rolling() {
             return PodChanges::default();
         }
-        let (surge, unavailable) = self.limits(places);
+        let (surge, unavailable) = self.limits(node_pods);
         if surge > 0 {
-            return PodChanges { create: self.surge(places, surge, plan), delete: Vec::new() };
+            return PodChanges { create: self.surge(node_pods, surge, plan), delete: Vec::new() };
         }
-        PodChanges { create: Vec::new(), delete: self.replace(places, unavailable, plan) }
+        PodChanges { create: Vec::new(), delete: self.replace(node_pods, unavailable, plan) }
     }
 
     /// Old pods to end: unavailable ones at once, others as far as there is room.
-    fn replace(&self, places: &[NodePods<'a>], unavailable: usize, plan: &mut Plan) -> Vec<&'a Pod> {
-        let (mut away, mut broken, mut sound) = (0, Vec::new(), Vec::new());
-        for place in places.iter().filter(|place| place.fit.takes) {
-            match place.running().next() {
-                None => away += 1,
-                Some(pod) if self.is_updated(pod) => away += usize::from(!self.is_available(pod, plan)),
-                Some(pod) if self.is_available(pod, plan) => sound.push(pod),
+    fn replace(&self, node_pods: &[NodePods<'a>], unavailable: usize, plan: &mut Plan) -> Vec<&'a Pod> {
+        let (mut down, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
+        for entry in node_pods.iter().filter(|entry| entry.fit.should_run) {
+            match entry.active().next() {
+                None => down += 1,
+                Some(pod) if self.is_updated(pod) => down += usize::from(!self.is_available(pod, plan)),
+                Some(pod) if self.is_available(pod, plan) => healthy.push(pod),
                 Some(pod) => broken.push(pod),
             }
         }
-        let room = unavailable.saturating_sub(away + broken.len());
-        if !broken.is_empty() || !sound.is_empty() {
-            plan.note(Reason::PodsAreOutdated { pods: broken.len() + sound.len(), nodes_without: away });
+        let budget = unavailable.saturating_sub(down + broken.len());
+        if !broken.is_empty() || !healthy.is_empty() {
+            plan.note(Reason::PodsAreOutdated { pods: broken.len() + healthy.len(), nodes_without: down });
         }
-        broken.extend(sound.into_iter().take(room));
+        broken.extend(healthy.into_iter().take(budget));
         broken
     }
 
     /// Nodes that get a second pod: those whose old one is unavailable at once, others as far as
     /// there is room.
-    fn surge(&self, places: &[NodePods<'a>], surge: usize, plan: &mut Plan) -> Vec<&'a Node> {
-        let (mut surging, mut broken, mut sound) = (0, Vec::new(), Vec::new());
-        for place in places.iter().filter(|place| place.fit.takes) {
-            let updated = place.pods.iter().any(|pod| self.is_updated(pod));
-            let Some(old) = place.running().find(|pod| !self.is_updated(pod)) else { continue };
+    fn surge(&self, node_pods: &[NodePods<'a>], surge: usize, plan: &mut Plan) -> Vec<&'a Node> {
+        let (mut surging, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
+        for entry in node_pods.iter().filter(|entry| entry.fit.should_run) {
+            let updated = entry.pods.iter().any(|pod| self.is_updated(pod));
+            let Some(old) = entry.active().find(|pod| !self.is_updated(pod)) else { continue };
             match (updated, self.is_available(old, plan)) {
                 (true, _) => surging += 1,
-                (false, true) => sound.push(place.node),
-                (false, false) => broken.push(place.node),
+                (false, true) => healthy.push(entry.node),
+                (false, false) => broken.push(entry.node),
             }
         }
-        let room = surge.saturating_sub(surging + broken.len());
-        broken.extend(sound.into_iter().take(room));
+        let budget = surge.saturating_sub(surging + broken.len());
+        broken.extend(healthy.into_iter().take(budget));
         broken
     }
 }

@@ -9,20 +9,25 @@ use crate::object;
 
 /// The status that the places amount to. The oldest pod of a node speaks for it, an updated one
 /// first.
-pub(super) fn of(cx: &Cx<'_>, places: &[NodePods<'_>], collisions: i32, plan: &mut Plan) -> DaemonSetStatus {
+pub(super) fn compute(
+    cx: &Cx<'_>,
+    node_pods: &[NodePods<'_>],
+    collisions: i32,
+    plan: &mut Plan,
+) -> DaemonSetStatus {
     let mut status = DaemonSetStatus::default();
     let (mut available, mut updated) = (0, 0);
-    for place in places {
-        let here: Vec<_> = place.running().collect();
-        if !place.fit.takes {
-            status.number_misscheduled += i32::from(!here.is_empty() && !is_node_away(place.node));
+    for entry in node_pods {
+        let active: Vec<_> = entry.active().collect();
+        if !entry.fit.should_run {
+            status.number_misscheduled += i32::from(!active.is_empty() && !is_node_away(entry.node));
             continue;
         }
         status.desired_number_scheduled += 1;
-        status.current_number_scheduled += i32::from(!here.is_empty());
-        status.number_ready += i32::from(here.iter().any(|pod| object::is_ready(pod)));
-        available += i32::from(here.iter().any(|pod| cx.is_available(pod, plan)));
-        updated += i32::from(here.iter().any(|pod| cx.is_updated(pod)));
+        status.current_number_scheduled += i32::from(!active.is_empty());
+        status.number_ready += i32::from(active.iter().any(|pod| object::is_ready(pod)));
+        available += i32::from(active.iter().any(|pod| cx.is_available(pod, plan)));
+        updated += i32::from(active.iter().any(|pod| cx.is_updated(pod)));
     }
     let some = |count: i32| (count > 0).then_some(count);
     status.number_available = some(available);

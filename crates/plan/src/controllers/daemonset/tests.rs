@@ -7,13 +7,13 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::*;
 use crate::controllers::testing::{MakePod, World, at, labels, meta, selector, template};
 
-struct Play {
+struct Fixture {
     set: DaemonSet,
     nodes: Vec<Node>,
     world: World,
 }
 
-impl Play {
+impl Fixture {
     fn new(nodes: &[&str], change: impl FnOnce(&mut DaemonSetSpec)) -> Self {
         let mut spec = DaemonSetSpec {
             selector: selector(&[("app", "web")]),
@@ -23,7 +23,7 @@ impl Play {
         change(&mut spec);
         let set = DaemonSet { metadata: meta("log"), spec: Some(spec), status: None };
         let nodes = nodes.iter().map(|name| Node { metadata: meta(name), ..Node::default() }).collect();
-        Play { set, nodes, world: World::default() }
+        Fixture { set, nodes, world: World::default() }
     }
 
     /// One plan, carried out; its pods by the names of their nodes.
@@ -35,7 +35,7 @@ impl Play {
             revisions: World::shared(&self.world.revisions),
         };
         let before = self.world.pods.clone();
-        let told = self.world.apply(&plan(&snapshot, at(100)));
+        let summary = self.world.apply(&plan(&snapshot, at(100)));
         if let Some(status) = self.world.status.take() {
             self.set.status = Some(serde_json::from_value(status).unwrap());
         }
@@ -43,22 +43,22 @@ impl Play {
         let by_node = |line: String| {
             let (verb, name) = line.split_once(' ').unwrap();
             let pod = all.iter().find(|pod| object::name(&pod.metadata) == name);
-            format!("{verb} {}", pod.and_then(|pod| node::of(pod)).unwrap_or(name))
+            format!("{verb} {}", pod.and_then(|pod| node::target_node(pod)).unwrap_or(name))
         };
-        told.into_iter().map(by_node).collect()
+        summary.into_iter().map(by_node).collect()
     }
 
     /// Rounds until nothing is written, with every pod getting ready between them.
     fn settle(&mut self) -> Vec<String> {
-        let mut told = Vec::new();
+        let mut summary = Vec::new();
         loop {
             self.world.ready(0);
             let status = self.set.status.clone();
             let more = self.step();
             if more.is_empty() && self.set.status == status {
-                return told;
+                return summary;
             }
-            told.extend(more);
+            summary.extend(more);
         }
     }
 
@@ -93,48 +93,52 @@ fn rolling(surge: &str, unavailable: &str) -> DaemonSetUpdateStrategy {
 
 #[test]
 fn every_node_gets_one_and_loses_it_with_itself() {
-    let mut play = Play::new(&["a", "b"], |_| {});
-    assert_eq!(play.settle(), ["create a", "create b"]);
-    let status = play.status();
+    let mut fixture = Fixture::new(&["a", "b"], |_| {});
+    assert_eq!(fixture.settle(), ["create a", "create b"]);
+    let status = fixture.status();
     assert_eq!((status.desired_number_scheduled, status.number_ready), (2, 2));
     assert_eq!((status.updated_number_scheduled, status.number_available), (Some(2), Some(2)));
-    play.nodes.push(Node { metadata: meta("c"), ..Node::default() });
-    assert_eq!(play.settle(), ["create c"]);
-    play.nodes.remove(0);
-    assert_eq!(play.settle(), ["delete a"]);
+    fixture.nodes.push(Node { metadata: meta("c"), ..Node::default() });
+    assert_eq!(fixture.settle(), ["create c"]);
+    fixture.nodes.remove(0);
+    assert_eq!(fixture.settle(), ["delete a"]);
 }
 
 #[test]
 fn nodes_are_chosen_by_selector_and_taints() {
-    let mut play = Play::new(&["a", "b", "c", "d"], |spec| {
+    let mut fixture = Fixture::new(&["a", "b", "c", "d"], |spec| {
         let pod = spec.template.spec.as_mut().unwrap();
         pod.node_selector = Some(labels(&[("disk", "ssd")]));
         let toleration =
             Toleration { key: Some("gpu".into()), operator: Some("Exists".into()), ..Toleration::default() };
         pod.tolerations = Some(vec![toleration]);
     });
-    for node in &mut play.nodes[..3] {
+    for node in &mut fixture.nodes[..3] {
         node.metadata.labels = Some(labels(&[("disk", "ssd")]));
     }
-    play.taint(0, "gpu", "NoSchedule");
-    play.taint(1, "other", "NoSchedule");
-    play.taint(2, "node.kubernetes.io/unschedulable", "NoSchedule");
-    assert_eq!(play.settle(), ["create a", "create c"], "daemons do not mind cordons");
+    fixture.taint(0, "gpu", "NoSchedule");
+    fixture.taint(1, "other", "NoSchedule");
+    fixture.taint(2, "node.kubernetes.io/unschedulable", "NoSchedule");
+    assert_eq!(fixture.settle(), ["create a", "create c"], "daemons do not mind cordons");
     // One that is there may stay where none would be made, unless it is driven out.
-    play.taint(0, "other", "NoSchedule");
-    assert!(play.settle().is_empty());
-    assert_eq!(play.status().number_misscheduled, 1);
-    play.taint(0, "other", "NoExecute");
-    assert_eq!(play.settle(), ["delete a"]);
+    fixture.taint(0, "other", "NoSchedule");
+    assert!(fixture.settle().is_empty());
+    assert_eq!(fixture.status().number_misscheduled, 1);
+    fixture.taint(0, "other", "NoExecute");
+    assert_eq!(fixture.settle(), ["delete a"]);
 }
 
 #[test]
 fn pods_aim_at_their_node_and_tolerate_its_troubles() {
-    let mut play = Play::new(&["a"], |_| {});
-    play.step();
-    let pod = &play.world.pods[0];
+    let mut fixture = Fixture::new(&["a"], |_| {});
+    fixture.step();
+    let pod = &fixture.world.pods[0];
     let spec = pod.spec.as_ref().unwrap();
-    assert_eq!((spec.node_name.as_deref(), node::of(pod)), (None, Some("a")), "the scheduler binds it");
+    assert_eq!(
+        (spec.node_name.as_deref(), node::target_node(pod)),
+        (None, Some("a")),
+        "the scheduler binds it"
+    );
     let tolerated: Vec<&str> =
         spec.tolerations.iter().flatten().filter_map(|one| one.key.as_deref()).collect();
     assert_eq!(tolerated.len(), 6);
@@ -144,59 +148,60 @@ fn pods_aim_at_their_node_and_tolerate_its_troubles() {
 #[test]
 fn a_new_template_replaces_as_many_as_may_be_away() {
     for (unavailable, at_once) in [("1", 1), ("50%", 2), ("4", 4)] {
-        let mut play =
-            Play::new(&["a", "b", "c", "d"], |spec| spec.update_strategy = Some(rolling("0", unavailable)));
-        play.settle();
-        play.image("v2");
-        let first = play.step();
+        let mut fixture = Fixture::new(&["a", "b", "c", "d"], |spec| {
+            spec.update_strategy = Some(rolling("0", unavailable))
+        });
+        fixture.settle();
+        fixture.image("v2");
+        let first = fixture.step();
         assert_eq!(first.len(), at_once, "{unavailable}: {first:?}");
         assert!(first.iter().all(|line| line.starts_with("delete ")));
-        assert_eq!(play.status().observed_generation, Some(2));
-        assert_eq!(play.step().len(), at_once, "their successors");
-        assert!(play.step().is_empty(), "which are not ready yet");
-        play.settle();
-        assert_eq!(play.status().updated_number_scheduled, Some(4));
+        assert_eq!(fixture.status().observed_generation, Some(2));
+        assert_eq!(fixture.step().len(), at_once, "their successors");
+        assert!(fixture.step().is_empty(), "which are not ready yet");
+        fixture.settle();
+        assert_eq!(fixture.status().updated_number_scheduled, Some(4));
     }
 }
 
 #[test]
 fn a_surge_makes_the_new_pod_first() {
-    let mut play = Play::new(&["a", "b"], |spec| spec.update_strategy = Some(rolling("1", "0")));
-    play.settle();
-    play.image("v2");
-    assert_eq!(play.step(), ["create a"]);
-    assert!(play.step().is_empty(), "the old one serves until the new one can");
-    play.world.ready(0);
-    assert_eq!(play.step(), ["delete a"]);
-    assert_eq!(play.settle(), ["create b", "delete b"]);
+    let mut fixture = Fixture::new(&["a", "b"], |spec| spec.update_strategy = Some(rolling("1", "0")));
+    fixture.settle();
+    fixture.image("v2");
+    assert_eq!(fixture.step(), ["create a"]);
+    assert!(fixture.step().is_empty(), "the old one serves until the new one can");
+    fixture.world.ready(0);
+    assert_eq!(fixture.step(), ["delete a"]);
+    assert_eq!(fixture.settle(), ["create b", "delete b"]);
 }
 
 #[test]
 fn on_delete_leaves_it_to_the_user() {
     let type_ = Some("OnDelete".to_owned());
     let strategy = DaemonSetUpdateStrategy { type_, rolling_update: None };
-    let mut play = Play::new(&["a"], |spec| spec.update_strategy = Some(strategy));
-    play.settle();
-    play.image("v2");
-    assert!(play.settle().is_empty());
-    assert_eq!(play.status().updated_number_scheduled, None);
-    play.world.pods.clear();
-    play.settle();
-    assert_eq!(play.status().updated_number_scheduled, Some(1));
+    let mut fixture = Fixture::new(&["a"], |spec| spec.update_strategy = Some(strategy));
+    fixture.settle();
+    fixture.image("v2");
+    assert!(fixture.settle().is_empty());
+    assert_eq!(fixture.status().updated_number_scheduled, None);
+    fixture.world.pods.clear();
+    fixture.settle();
+    assert_eq!(fixture.status().updated_number_scheduled, Some(1));
 }
 
 #[test]
 fn broken_pods_are_replaced_first_and_failed_ones_not_at_once() {
-    let mut play = Play::new(&["a", "b"], |_| {});
-    play.settle();
-    play.image("broken");
-    assert_eq!(play.step(), ["delete a"]);
-    assert_eq!(play.step(), ["create a"]);
-    assert!(play.step().is_empty());
-    play.image("v3");
-    assert_eq!(play.step(), ["delete a"], "b serves until a does");
+    let mut fixture = Fixture::new(&["a", "b"], |_| {});
+    fixture.settle();
+    fixture.image("broken");
+    assert_eq!(fixture.step(), ["delete a"]);
+    assert_eq!(fixture.step(), ["create a"]);
+    assert!(fixture.step().is_empty());
+    fixture.image("v3");
+    assert_eq!(fixture.step(), ["delete a"], "b serves until a does");
 
-    let mut failed = Play::new(&["a"], |_| {});
+    let mut failed = Fixture::new(&["a"], |_| {});
     failed.step();
     let pod = MakePod::from(std::mem::take(&mut failed.world.pods[0])).phase("Failed");
     failed.world.pods[0] = Pod::clone(&pod.build());

@@ -19,7 +19,7 @@ pub(super) fn trim(rollout: &Rollout<'_>, plan: &mut Plan) {
     let mut old: Vec<_> = rollout
         .old
         .iter()
-        .map(|member| &member.set)
+        .map(|planned| &planned.set)
         .filter(|set| !object::is_deleting(&set.metadata))
         .collect();
     let Some(surplus) = old.len().checked_sub(limit).filter(|surplus| *surplus > 0) else {
@@ -39,12 +39,12 @@ pub(super) fn trim(rollout: &Rollout<'_>, plan: &mut Plan) {
 fn is_complete(rollout: &Rollout<'_>) -> bool {
     let desired = rollout.limits.desired;
     let paused = rollout.spec.paused == Some(true);
-    let quiet = rollout.members().all(|member| !member.changed);
-    quiet
+    let unchanged = rollout.all_sets().all(|planned| !planned.changed);
+    unchanged
         && (paused
             || rollout.new.as_ref().is_some_and(|new| {
                 let status = new.set.status.clone().unwrap_or_default();
                 status.replicas == desired && new.available() == desired
             }))
-        && rollout.old.iter().all(|member| paused || member.size() == 0)
+        && rollout.old.iter().all(|planned| paused || planned.size() == 0)
 }

@@ -4,7 +4,7 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, ReplicaSet, Replica
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
-use super::{DESIRED_REPLICAS, HASH_LABEL, Limits, MAX_REPLICAS, Member, REVISION, REVISION_HISTORY};
+use super::{DESIRED_REPLICAS, HASH_LABEL, Limits, MAX_REPLICAS, PlannedSet, REVISION, REVISION_HISTORY};
 use crate::controllers::history::short_hash;
 use crate::object;
 
@@ -12,7 +12,7 @@ use crate::object;
 const HISTORY_CHARS_MAX: usize = 2000;
 
 /// Annotations of a Deployment that are its own and not copied to ReplicaSets.
-const OWN_ANNOTATIONS: [&str; 6] = [
+const SKIPPED_ANNOTATIONS: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "deprecated.deployment.rollback.to",
     REVISION,
@@ -51,14 +51,14 @@ pub(super) fn number(set: &ReplicaSet) -> i64 {
 }
 
 /// The ReplicaSet for the Deployment's template, not yet in the cluster.
-pub(super) fn make(deployment: &Deployment, spec: &DeploymentSpec, name_hash: &str) -> ReplicaSet {
+pub(super) fn new_replica_set(deployment: &Deployment, spec: &DeploymentSpec, name_hash: &str) -> ReplicaSet {
     let mut template = spec.template.clone();
     let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
     labels.insert(HASH_LABEL.to_owned(), name_hash.to_owned());
     let set_labels = labels.clone();
     let mut selector: LabelSelector = spec.selector.clone();
-    let wanted = selector.match_labels.get_or_insert_default();
-    wanted.insert(HASH_LABEL.to_owned(), name_hash.to_owned());
+    let match_labels = selector.match_labels.get_or_insert_default();
+    match_labels.insert(HASH_LABEL.to_owned(), name_hash.to_owned());
     ReplicaSet {
         metadata: ObjectMeta {
             name: Some(format!("{}-{name_hash}", object::name(&deployment.metadata))),
@@ -78,22 +78,22 @@ pub(super) fn make(deployment: &Deployment, spec: &DeploymentSpec, name_hash: &s
 }
 
 /// Brings the new ReplicaSet's annotations up to date: the Deployment's own, and the number.
-pub(super) fn annotate(member: &mut Member, deployment: &Deployment, revision: i64) {
+pub(super) fn annotate(planned: &mut PlannedSet, deployment: &Deployment, revision: i64) {
     for (key, value) in deployment.metadata.annotations.iter().flatten() {
-        if !OWN_ANNOTATIONS.contains(&key.as_str()) {
-            member.annotate(key, value);
+        if !SKIPPED_ANNOTATIONS.contains(&key.as_str()) {
+            planned.annotate(key, value);
         }
     }
-    let old = number(&member.set);
+    let old = number(&planned.set);
     if old >= revision {
         return;
     }
     if old > 0 {
-        let history = object::annotation(&member.set.metadata, REVISION_HISTORY);
+        let history = object::annotation(&planned.set.metadata, REVISION_HISTORY);
         let history = extend_history(history.unwrap_or_default(), old);
-        member.annotate(REVISION_HISTORY, &history);
+        planned.annotate(REVISION_HISTORY, &history);
     }
-    member.annotate(REVISION, &revision.to_string());
+    planned.annotate(REVISION, &revision.to_string());
 }
 
 fn extend_history(history: &str, revision: i64) -> String {
@@ -108,7 +108,7 @@ fn extend_history(history: &str, revision: i64) -> String {
 }
 
 /// Notes the Deployment's size on a ReplicaSet, for proportional scaling later.
-pub(super) fn annotate_size(member: &mut Member, limits: Limits) {
-    member.annotate(DESIRED_REPLICAS, &limits.desired.to_string());
-    member.annotate(MAX_REPLICAS, &limits.desired.saturating_add(limits.surge).to_string());
+pub(super) fn annotate_size(planned: &mut PlannedSet, limits: Limits) {
+    planned.annotate(DESIRED_REPLICAS, &limits.desired.to_string());
+    planned.annotate(MAX_REPLICAS, &limits.desired.saturating_add(limits.surge).to_string());
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DeploymentSpec, ReplicaSet};
 
-use super::{DESIRED_REPLICAS, Limits, MAX_REPLICAS, Member, Snapshot, history, revision, status};
+use super::{DESIRED_REPLICAS, Limits, MAX_REPLICAS, PlannedSet, Snapshot, history, revision, status};
 use crate::action::Plan;
 use crate::autonomy::is_pod_away;
 use crate::object;
@@ -19,9 +19,9 @@ pub(super) struct Rollout<'a> {
     pub(super) limits: Limits,
     pub(super) now: Timestamp,
     /// The ReplicaSet with the current template.
-    pub(super) new: Option<Member>,
+    pub(super) new: Option<PlannedSet>,
     /// The others, oldest first.
-    pub(super) old: Vec<Member>,
+    pub(super) old: Vec<PlannedSet>,
     /// How often a name was taken by a stranger.
     pub(super) collisions: i32,
     pub(super) report: Vec<Reason>,
@@ -41,9 +41,9 @@ impl<'a> Rollout<'a> {
             let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
             let current = template.is_some_and(|template| revision::same_template(template, &spec.template));
             if current && new.is_none() {
-                new = Some(Member::existing(set));
+                new = Some(PlannedSet::existing(set));
             } else {
-                old.push(Member::existing(set));
+                old.push(PlannedSet::existing(set));
             }
         }
         let status = snapshot.deployment.status.as_ref();
@@ -61,7 +61,7 @@ impl<'a> Rollout<'a> {
             return;
         }
         if self.limits.rolling {
-            self.roll();
+            self.rolling_update();
         } else {
             self.recreate();
         }
@@ -69,23 +69,23 @@ impl<'a> Rollout<'a> {
 
     /// Whether the Deployment was resized since its ReplicaSets were last scaled.
     fn is_scaling(&self) -> bool {
-        self.members().filter(|member| member.size() > 0).any(|member| {
-            let noted = object::annotation(&member.set.metadata, DESIRED_REPLICAS);
-            let noted: Option<i32> = noted.and_then(|text| text.parse().ok());
-            noted.is_some_and(|noted| noted != self.limits.desired)
+        self.all_sets().filter(|planned| planned.size() > 0).any(|planned| {
+            let annotated = object::annotation(&planned.set.metadata, DESIRED_REPLICAS);
+            let annotated: Option<i32> = annotated.and_then(|text| text.parse().ok());
+            annotated.is_some_and(|annotated| annotated != self.limits.desired)
         })
     }
 
-    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn all_sets(&self) -> impl Iterator<Item = &PlannedSet> {
         self.old.iter().chain(&self.new)
     }
 
     fn total(&self) -> i32 {
-        self.members().map(Member::size).sum()
+        self.all_sets().map(PlannedSet::size).sum()
     }
 
     fn next_revision(&self) -> i64 {
-        self.old.iter().map(|member| revision::number(&member.set)).max().unwrap_or(0) + 1
+        self.old.iter().map(|planned| revision::number(&planned.set)).max().unwrap_or(0) + 1
     }
 
     fn refresh_new(&mut self) {
@@ -108,7 +108,7 @@ impl<'a> Rollout<'a> {
         }
         let deployment = &*self.snapshot.deployment;
         let hash = revision::hash(&self.spec.template, self.collisions);
-        let set = revision::make(deployment, self.spec, &hash);
+        let set = revision::new_replica_set(deployment, self.spec, &hash);
         let name = object::name(&set.metadata);
         if self.snapshot.taken_names.contains(name) {
             self.report.push(Reason::NameIsTaken(name.to_string()));
@@ -116,71 +116,72 @@ impl<'a> Rollout<'a> {
             return;
         }
         self.report.push(Reason::CreatesReplicaSet(name.to_string()));
-        let mut member = Member { set, was: None, changed: true };
-        revision::annotate(&mut member, deployment, self.next_revision());
-        member.set_size(self.grown(0));
-        revision::annotate_size(&mut member, self.limits);
-        self.new = Some(member);
+        let mut planned = PlannedSet { set, old_size: None, changed: true };
+        revision::annotate(&mut planned, deployment, self.next_revision());
+        planned.set_size(self.scaled_up_size(0));
+        revision::annotate_size(&mut planned, self.limits);
+        self.new = Some(planned);
     }
 
     /// The size that a new ReplicaSet of size `now` may grow to.
-    fn grown(&self, now: i32) -> i32 {
+    fn scaled_up_size(&self, now: i32) -> i32 {
         if !self.limits.rolling {
             return self.limits.desired;
         }
-        let room = self.limits.desired.saturating_add(self.limits.surge) - self.total();
-        now + room.min(self.limits.desired - now).max(0)
+        let headroom = self.limits.desired.saturating_add(self.limits.surge) - self.total();
+        now + headroom.min(self.limits.desired - now).max(0)
     }
 
-    fn roll(&mut self) {
+    fn rolling_update(&mut self) {
         let existed = self.new.is_some();
         self.ensure_new();
         if self.new.is_none() || !existed {
             return;
         }
         if !self.scale_new() {
-            self.shrink_old();
+            self.scale_down_old();
         }
     }
 
     fn scale_new(&mut self) -> bool {
-        let Some(size) = self.new.as_ref().map(Member::size) else { return false };
-        let wanted = if size > self.limits.desired { self.limits.desired } else { self.grown(size) };
+        let Some(size) = self.new.as_ref().map(PlannedSet::size) else { return false };
+        let desired =
+            if size > self.limits.desired { self.limits.desired } else { self.scaled_up_size(size) };
         let limits = self.limits;
         let Some(new) = self.new.as_mut() else { return false };
-        resize(new, wanted, limits);
-        wanted != size
+        resize(new, desired, limits);
+        desired != size
     }
 
     /// Shrinks old ReplicaSets as far as availability allows: pods that are not available first,
     /// since nothing is lost with them.
-    fn shrink_old(&mut self) {
+    fn scale_down_old(&mut self) {
         let limits = self.limits;
-        let old_pods: i32 = self.old.iter().map(Member::size).sum();
+        let old_pods: i32 = self.old.iter().map(PlannedSet::size).sum();
         if old_pods == 0 {
             return;
         }
         let new_unavailable = self.new.as_ref().map_or(0, |new| new.size() - new.available());
-        let spare = self.total() - limits.fewest_available() - new_unavailable;
+        let spare = self.total() - limits.min_available() - new_unavailable;
         if spare <= 0 {
             self.report.push(Reason::WaitsForNewPods);
             return;
         }
         let mut cleaned = 0;
-        for member in &mut self.old {
-            let unavailable = (member.size() - member.available()).max(0);
-            let count = unavailable.min(spare - cleaned).min(member.size());
+        for planned in &mut self.old {
+            let unavailable = (planned.size() - planned.available()).max(0);
+            let count = unavailable.min(spare - cleaned).min(planned.size());
             if count > 0 {
-                resize(member, member.size() - count, limits);
+                resize(planned, planned.size() - count, limits);
                 cleaned += count;
             }
         }
-        let available: i32 = self.members().map(Member::available).sum();
-        let mut surplus = available - limits.fewest_available();
-        for member in &mut self.old {
-            let count = member.size().min(surplus);
+        let available: i32 = self.all_sets().map(PlannedSet::available).sum();
+        let mut surplus = available - limits.min_available();
+        for planned in &mut self.old {
+            let count = planned.size().min(surplus);
             if count > 0 {
-                resize(member, member.size() - count, limits);
+                resize(planned, planned.size() - count, limits);
                 surplus -= count;
             }
         }
@@ -188,9 +189,9 @@ impl<'a> Rollout<'a> {
 
     fn recreate(&mut self) {
         let limits = self.limits;
-        if self.old.iter().any(|member| member.size() > 0) {
-            for member in &mut self.old {
-                resize(member, 0, limits);
+        if self.old.iter().any(|planned| planned.size() > 0) {
+            for planned in &mut self.old {
+                resize(planned, 0, limits);
             }
             return;
         }
@@ -216,20 +217,20 @@ impl<'a> Rollout<'a> {
     /// Brings the Deployment to its size without moving a rollout forward.
     fn scale(&mut self) {
         let limits = self.limits;
-        let sizes: Vec<i32> = self.members().map(Member::size).collect();
+        let sizes: Vec<i32> = self.all_sets().map(PlannedSet::size).collect();
         if sizes.iter().filter(|size| **size > 0).count() <= 1 {
             // The only one that runs pods, or else the newest.
             let active = sizes.iter().position(|size| *size > 0);
             let at = active.or_else(|| sizes.len().checked_sub(1));
             let mut all = self.old.iter_mut().chain(&mut self.new);
-            if let Some(member) = at.and_then(|at| all.nth(at)) {
-                resize(member, limits.desired, limits);
+            if let Some(planned) = at.and_then(|at| all.nth(at)) {
+                resize(planned, limits.desired, limits);
             }
             return;
         }
         if self.is_saturated() {
-            for member in &mut self.old {
-                resize(member, 0, limits);
+            for planned in &mut self.old {
+                resize(planned, 0, limits);
             }
         } else if limits.rolling {
             self.scale_in_proportion();
@@ -239,9 +240,9 @@ impl<'a> Rollout<'a> {
     /// Whether the new ReplicaSet already does all the work.
     fn is_saturated(&self) -> bool {
         self.new.as_ref().is_some_and(|new| {
-            let noted = object::annotation(&new.set.metadata, DESIRED_REPLICAS);
+            let annotated = object::annotation(&new.set.metadata, DESIRED_REPLICAS);
             new.size() == self.limits.desired
-                && noted == Some(self.limits.desired.to_string().as_str())
+                && annotated == Some(self.limits.desired.to_string().as_str())
                 && new.available() == self.limits.desired
         })
     }
@@ -250,28 +251,28 @@ impl<'a> Rollout<'a> {
         let limits = self.limits;
         let status = self.snapshot.deployment.status.as_ref();
         let running = status.and_then(|status| status.replicas).unwrap_or(0);
-        let to_add = limits.most() - self.total();
-        let mut active: Vec<&mut Member> =
-            self.old.iter_mut().chain(&mut self.new).filter(|member| member.size() > 0).collect();
+        let to_add = limits.max_replicas() - self.total();
+        let mut active: Vec<&mut PlannedSet> =
+            self.old.iter_mut().chain(&mut self.new).filter(|planned| planned.size() > 0).collect();
         // Growing favours the large and new, shrinking the large and old.
-        active.sort_by_key(|member| {
-            let age = age_key(&member.set);
-            (Reverse(member.size()), if to_add > 0 { Err(Reverse(age)) } else { Ok(age) })
+        active.sort_by_key(|planned| {
+            let age = age_key(&planned.set);
+            (Reverse(planned.size()), if to_add > 0 { Err(Reverse(age)) } else { Ok(age) })
         });
         let mut added = 0;
         let mut sizes = Vec::with_capacity(active.len());
-        for member in &active {
-            let share = if to_add == added { 0 } else { share(member, limits, running) };
+        for planned in &active {
+            let share = if to_add == added { 0 } else { proportional_delta(planned, limits, running) };
             let left = to_add - added;
             let share = if to_add > 0 { share.min(left) } else { share.max(left) };
             added += share;
-            sizes.push(member.size() + share);
+            sizes.push(planned.size() + share);
         }
         if let Some(first) = sizes.first_mut() {
             *first = (*first + to_add - added).max(0);
         }
-        for (member, size) in active.into_iter().zip(sizes) {
-            resize(member, size.max(0), limits);
+        for (planned, size) in active.into_iter().zip(sizes) {
+            resize(planned, size.max(0), limits);
         }
     }
 
@@ -280,8 +281,8 @@ impl<'a> Rollout<'a> {
         let deployment = &*self.snapshot.deployment;
         let regarding = object::reference(deployment);
         // Shrinking first keeps quotas and nodes from being exceeded for a moment.
-        for member in self.old.iter().chain(&self.new) {
-            member.write(regarding.clone(), &mut plan);
+        for planned in self.old.iter().chain(&self.new) {
+            planned.write(regarding.clone(), &mut plan);
         }
         history::trim(&self, &mut plan);
         status::update(&self, &mut plan);
@@ -296,22 +297,22 @@ fn age_key(set: &ReplicaSet) -> (Option<Timestamp>, String) {
     (created, object::name(&set.metadata).to_owned())
 }
 
-fn resize(member: &mut Member, size: i32, limits: Limits) {
-    member.set_size(size);
-    revision::annotate_size(member, limits);
+fn resize(planned: &mut PlannedSet, size: i32, limits: Limits) {
+    planned.set_size(size);
+    revision::annotate_size(planned, limits);
 }
 
 /// By how much a ReplicaSet's share of the Deployment changes with the Deployment's size.
-fn share(member: &Member, limits: Limits, running: i32) -> i32 {
-    let size = member.size();
+fn proportional_delta(planned: &PlannedSet, limits: Limits, running: i32) -> i32 {
+    let size = planned.size();
     if limits.desired == 0 {
         return -size;
     }
-    let noted = object::annotation(&member.set.metadata, MAX_REPLICAS);
-    let before = noted.and_then(|text| text.parse().ok()).filter(|most: &i32| *most > 0);
+    let annotated = object::annotation(&planned.set.metadata, MAX_REPLICAS);
+    let before = annotated.and_then(|text| text.parse().ok()).filter(|max_replicas: &i32| *max_replicas > 0);
     let before = i64::from(before.unwrap_or(running).max(1));
-    let most = i64::from(limits.desired) + i64::from(limits.surge);
+    let max_replicas = i64::from(limits.desired) + i64::from(limits.surge);
     // Rounded to the nearest.
-    let scaled = (i64::from(size) * most * 2 + before) / (before * 2);
+    let scaled = (i64::from(size) * max_replicas * 2 + before) / (before * 2);
     i32::try_from(scaled).unwrap_or(i32::MAX) - size
 }

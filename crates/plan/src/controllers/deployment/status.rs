@@ -45,11 +45,11 @@ pub(super) fn update(rollout: &Rollout<'_>, plan: &mut Plan) {
 }
 
 fn count(rollout: &Rollout<'_>) -> DeploymentStatus {
-    let status = |member: &super::Member| member.set.status.clone().unwrap_or_default();
+    let status = |planned: &super::PlannedSet| planned.set.status.clone().unwrap_or_default();
     let sum = |of: fn(&ReplicaSetStatus) -> i32| -> i32 {
-        rollout.members().map(|member| of(&status(member))).sum()
+        rollout.all_sets().map(|planned| of(&status(planned))).sum()
     };
-    let wanted: i32 = rollout.members().map(super::Member::size).sum();
+    let desired: i32 = rollout.all_sets().map(super::PlannedSet::size).sum();
     let available = sum(|status| status.available_replicas.unwrap_or(0));
     let some = |count: i32| (count > 0).then_some(count);
     DeploymentStatus {
@@ -58,7 +58,7 @@ fn count(rollout: &Rollout<'_>) -> DeploymentStatus {
         updated_replicas: some(rollout.new.as_ref().map_or(0, |new| status(new).replicas)),
         ready_replicas: some(sum(|status| status.ready_replicas.unwrap_or(0))),
         available_replicas: some(available),
-        unavailable_replicas: some(wanted - available),
+        unavailable_replicas: some(desired - available),
         terminating_replicas: Some(sum(|status| status.terminating_replicas.unwrap_or(0))),
         collision_count: (rollout.collisions > 0).then_some(rollout.collisions),
         conditions: None,
@@ -66,13 +66,13 @@ fn count(rollout: &Rollout<'_>) -> DeploymentStatus {
 }
 
 fn available(rollout: &Rollout<'_>, next: &DeploymentStatus, conditions: &mut Vec<DeploymentCondition>) {
-    let enough = next.available_replicas.unwrap_or(0) >= rollout.limits.fewest_available();
+    let enough = next.available_replicas.unwrap_or(0) >= rollout.limits.min_available();
     let (status, reason, message) = if enough {
         ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
     } else {
         ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
     };
-    set(conditions, condition(AVAILABLE, status, reason, message, rollout.now));
+    set_condition(conditions, condition(AVAILABLE, status, reason, message, rollout.now));
 }
 
 fn progress(
@@ -84,23 +84,23 @@ fn progress(
 ) {
     let deadline_s = rollout.spec.progress_deadline_seconds.filter(|s| *s != i32::MAX);
     let Some(deadline_s) = deadline_s else {
-        conditions.retain(|known| known.type_ != PROGRESSING);
+        conditions.retain(|existing| existing.type_ != PROGRESSING);
         return;
     };
     let now = rollout.now;
-    let known = conditions.iter().find(|known| known.type_ == PROGRESSING).cloned();
-    let reason = known.as_ref().and_then(|known| known.reason.clone()).unwrap_or_default();
-    let say =
+    let existing = conditions.iter().find(|existing| existing.type_ == PROGRESSING).cloned();
+    let reason = existing.as_ref().and_then(|existing| existing.reason.clone()).unwrap_or_default();
+    let progressing =
         |status: &str, reason: &str, message: String| condition(PROGRESSING, status, reason, &message, now);
     if rollout.spec.paused == Some(true) {
         if reason != TIMED_OUT {
-            set(conditions, say("Unknown", PAUSED, "Deployment is paused".to_owned()));
+            set_condition(conditions, progressing("Unknown", PAUSED, "Deployment is paused".to_owned()));
         }
         return;
     }
     if reason == PAUSED {
         let message = "Deployment is resumed".to_owned();
-        set(conditions, say("Unknown", "DeploymentResumed", message));
+        set_condition(conditions, progressing("Unknown", "DeploymentResumed", message));
         return;
     }
     let name = rollout.new.as_ref().map(|new| object::name(&new.set.metadata));
@@ -108,38 +108,38 @@ fn progress(
         Some(name) => format!("ReplicaSet \"{name}\""),
         None => format!("Deployment \"{}\"", object::name(&rollout.snapshot.deployment.metadata)),
     };
-    let created = rollout.new.as_ref().is_some_and(|new| new.was.is_none());
+    let created = rollout.new.as_ref().is_some_and(|new| new.old_size.is_none());
     if created {
         let message = format!("Created new replica set \"{}\"", name.unwrap_or_default());
-        set(conditions, say("True", "NewReplicaSetCreated", message));
+        set_condition(conditions, progressing("True", "NewReplicaSetCreated", message));
         plan.requeue(object::after(now, i64::from(deadline_s) + 1));
         return;
     }
-    if rollout.new.is_some() && known.is_none() {
+    if rollout.new.is_some() && existing.is_none() {
         let message = format!("Found new replica set \"{}\"", name.unwrap_or_default());
-        set(conditions, say("True", "FoundNewReplicaSet", message));
+        set_condition(conditions, progressing("True", "FoundNewReplicaSet", message));
     }
     if next.replicas == next.updated_replicas && reason == COMPLETE {
         return;
     }
-    let last = known.as_ref().and_then(|known| known.last_update_time.as_ref()).map(|time| time.0);
-    let overdue = object::after(last.unwrap_or(now), i64::from(deadline_s));
+    let last = existing.as_ref().and_then(|existing| existing.last_update_time.as_ref()).map(|time| time.0);
+    let deadline = object::after(last.unwrap_or(now), i64::from(deadline_s));
     if is_complete(rollout, next) {
         let message = format!("{subject} has successfully progressed.");
-        set(conditions, say("True", COMPLETE, message));
+        set_condition(conditions, progressing("True", COMPLETE, message));
     } else if has_progressed(old, next) {
-        let mut moved = say("True", "ReplicaSetUpdated", format!("{subject} is progressing."));
-        if let Some(known) = known.filter(|known| known.status == "True") {
-            moved.last_transition_time = known.last_transition_time;
+        let mut moved = progressing("True", "ReplicaSetUpdated", format!("{subject} is progressing."));
+        if let Some(existing) = existing.filter(|existing| existing.status == "True") {
+            moved.last_transition_time = existing.last_transition_time;
         }
-        conditions.retain(|known| known.type_ != PROGRESSING);
+        conditions.retain(|existing| existing.type_ != PROGRESSING);
         conditions.push(moved);
         plan.requeue(object::after(now, i64::from(deadline_s) + 1));
-    } else if reason == TIMED_OUT || (known.is_some() && reason != COMPLETE && overdue < now) {
+    } else if reason == TIMED_OUT || (existing.is_some() && reason != COMPLETE && deadline < now) {
         let message = format!("{subject} has timed out progressing.");
-        set(conditions, say("False", TIMED_OUT, message));
+        set_condition(conditions, progressing("False", TIMED_OUT, message));
     } else if reason != COMPLETE {
-        plan.requeue(object::after(overdue, 1));
+        plan.requeue(object::after(deadline, 1));
     }
 }
 
@@ -160,17 +160,17 @@ fn has_progressed(old: &DeploymentStatus, next: &DeploymentStatus) -> bool {
 
 /// Passes on that the API refuses pods to a ReplicaSet, the new one's news first.
 fn replica_failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>) {
-    let failure = rollout.new.iter().chain(&rollout.old).find_map(|member| {
-        let status = member.set.status.as_ref()?;
-        status.conditions.iter().flatten().find(|known| known.type_ == REPLICA_FAILURE).cloned()
+    let failure = rollout.new.iter().chain(&rollout.old).find_map(|planned| {
+        let status = planned.set.status.as_ref()?;
+        status.conditions.iter().flatten().find(|existing| existing.type_ == REPLICA_FAILURE).cloned()
     });
     match failure {
-        None => conditions.retain(|known| known.type_ != REPLICA_FAILURE),
+        None => conditions.retain(|existing| existing.type_ != REPLICA_FAILURE),
         Some(failure) => {
             let reason = failure.reason.unwrap_or_default();
             let message = failure.message.unwrap_or_default();
-            let told = condition(REPLICA_FAILURE, &failure.status, &reason, &message, rollout.now);
-            set(conditions, told);
+            let copied = condition(REPLICA_FAILURE, &failure.status, &reason, &message, rollout.now);
+            set_condition(conditions, copied);
         }
     }
 }
@@ -187,14 +187,14 @@ fn condition(kind: &str, status: &str, reason: &str, message: &str, now: Timesta
 }
 
 /// Replaces a condition unless its status and reason are as before.
-fn set(conditions: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
-    if let Some(at) = conditions.iter().position(|known| known.type_ == new.type_) {
-        let known = &conditions[at];
-        if known.status == new.status && known.reason == new.reason {
+fn set_condition(conditions: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
+    if let Some(at) = conditions.iter().position(|existing| existing.type_ == new.type_) {
+        let existing = &conditions[at];
+        if existing.status == new.status && existing.reason == new.reason {
             return;
         }
-        if known.status == new.status {
-            new.last_transition_time = known.last_transition_time.clone();
+        if existing.status == new.status {
+            new.last_transition_time = existing.last_transition_time.clone();
         }
         conditions.remove(at);
     }

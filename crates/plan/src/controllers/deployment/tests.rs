@@ -34,14 +34,14 @@ fn set(of: &Deployment, image: &str, number: i64, size: i32, available: i32) -> 
     let desired = spec.replicas.unwrap();
     spec.template = template(&[("app", "web")], image);
     let hash = revision::hash(&spec.template, 0);
-    let mut made = revision::make(&of, of.spec.as_ref().unwrap(), &hash);
+    let mut made = revision::new_replica_set(&of, of.spec.as_ref().unwrap(), &hash);
     let known = meta(&format!("web-{image}"));
     made.metadata.name = known.name;
     made.metadata.uid = known.uid;
     made.metadata.resource_version = known.resource_version;
     made.metadata.generation = Some(1);
     made.metadata.creation_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(number)));
-    let mut member = Member { set: made, was: None, changed: false };
+    let mut member = PlannedSet { set: made, old_size: None, changed: false };
     member.annotate(REVISION, &number.to_string());
     member.annotate(DESIRED_REPLICAS, &desired.to_string());
     member.annotate(MAX_REPLICAS, &(desired + (desired + 3) / 4).to_string());

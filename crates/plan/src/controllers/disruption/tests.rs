@@ -110,9 +110,9 @@ fn pods_of_unknown_size_may_not_go() {
     assert_eq!(failed.conditions.as_ref().unwrap()[0].reason, "SyncFailed");
     assert_eq!(plan.actions.len(), 2, "an event and the status");
     // Told once.
-    let mut told = budget(None, Some("1"));
-    told.status = Some(failed);
-    assert!(status(told, pods(), 20).0.actions.is_empty());
+    let mut reported = budget(None, Some("1"));
+    reported.status = Some(failed);
+    assert!(status(reported, pods(), 20).0.actions.is_empty());
     let (_, counted) = status(budget(Some("0"), None), pods(), 10);
     assert_eq!(counted.disruptions_allowed, Some(1), "a plain number needs no scale");
 }

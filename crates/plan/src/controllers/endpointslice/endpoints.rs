@@ -14,7 +14,7 @@ const ADDRESSES_MAX: usize = 1000;
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
 /// Ready and unready addresses behind the same ports.
-type Sides = (Vec<EndpointAddress>, Vec<EndpointAddress>);
+type SubsetAddresses = (Vec<EndpointAddress>, Vec<EndpointAddress>);
 
 /// Adds the write that brings the Endpoints to hold `backends`, if one is needed.
 pub(super) fn reconcile(snapshot: &Snapshot, service: &Service, backends: &[Backend<'_>], plan: &mut Plan) {
@@ -60,7 +60,7 @@ fn subsets(service: &Service, backends: &[Backend<'_>]) -> (Vec<EndpointSubset>,
     let listed = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref());
     let wants_v6 = listed.and_then(|all| all.first()).is_some_and(|family| family == "IPv6");
     let has_ports = service.spec.as_ref().is_some_and(|spec| spec.ports.is_some());
-    let mut groups: BTreeMap<Vec<Port>, Sides> = BTreeMap::new();
+    let mut groups: BTreeMap<Vec<Port>, SubsetAddresses> = BTreeMap::new();
     let mut count = 0;
     let mut truncated = false;
     let staying = backends.iter().filter(|backend| !backend.terminating);

@@ -24,38 +24,38 @@ struct Group {
 
 /// Adds the writes that bring the Service's slices to hold `backends`.
 pub(super) fn reconcile(snapshot: &Snapshot, service: &Service, backends: &[Backend<'_>], plan: &mut Plan) {
-    let mut wanted = gather(snapshot, service, backends);
-    if wanted.is_empty() {
+    let mut desired = desired_endpoints(snapshot, service, backends);
+    if desired.is_empty() {
         // One empty slice says that the Service is known and has nobody.
         let family = families(service).first().copied().unwrap_or("IPv4");
-        wanted.insert(Group { family, ports: Vec::new() }, Vec::new());
+        desired.insert(Group { family, ports: Vec::new() }, Vec::new());
     }
     let mut existing: BTreeMap<Group, Vec<&Arc<EndpointSlice>>> = BTreeMap::new();
     for slice in &snapshot.slices {
         if object::is_deleting(&slice.metadata) {
             continue;
         }
-        match group_of(slice).filter(|group| wanted.contains_key(group)) {
+        match group_of(slice).filter(|group| desired.contains_key(group)) {
             Some(group) => existing.entry(group).or_default().push(slice),
             None => plan.write(Write::delete(&**slice)),
         }
     }
-    let mut makes = Vec::new();
-    for (group, endpoints) in wanted {
+    let mut to_create = Vec::new();
+    for (group, endpoints) in desired {
         let slices = existing.remove(&group).unwrap_or_default();
-        distribute(service, &group, endpoints, &slices, plan, &mut makes);
+        distribute(service, &group, endpoints, &slices, plan, &mut to_create);
     }
-    for slice in &makes {
+    for slice in &to_create {
         plan.write(Write::create(slice));
     }
 }
 
-fn gather(
+fn desired_endpoints(
     snapshot: &Snapshot,
     service: &Service,
     backends: &[Backend<'_>],
 ) -> BTreeMap<Group, Vec<Endpoint>> {
-    let mut wanted: BTreeMap<Group, Vec<Endpoint>> = BTreeMap::new();
+    let mut desired: BTreeMap<Group, Vec<Endpoint>> = BTreeMap::new();
     for family in families(service) {
         for backend in backends {
             let of_family: Vec<String> = backend
@@ -69,10 +69,10 @@ fn gather(
                 continue;
             }
             let group = Group { family, ports: backend.ports.clone() };
-            wanted.entry(group).or_default().push(endpoint(snapshot, backend, of_family));
+            desired.entry(group).or_default().push(endpoint(snapshot, backend, of_family));
         }
     }
-    wanted
+    desired
 }
 
 fn endpoint(snapshot: &Snapshot, backend: &Backend<'_>, addresses: Vec<String>) -> Endpoint {
@@ -100,35 +100,35 @@ fn distribute(
     endpoints: Vec<Endpoint>,
     slices: &[&Arc<EndpointSlice>],
     plan: &mut Plan,
-    makes: &mut Vec<EndpointSlice>,
+    to_create: &mut Vec<EndpointSlice>,
 ) {
-    let mut homeless: BTreeMap<String, Endpoint> =
+    let mut unassigned: BTreeMap<String, Endpoint> =
         endpoints.into_iter().map(|endpoint| (identity(&endpoint), endpoint)).collect();
     let mut kept: Vec<Vec<Endpoint>> = slices
         .iter()
         .map(|slice| {
             let known = slice.endpoints.iter().flatten();
-            known.filter_map(|endpoint| homeless.remove(&identity(endpoint))).collect()
+            known.filter_map(|endpoint| unassigned.remove(&identity(endpoint))).collect()
         })
         .collect();
     // A slice that changes anyway is filled before one that need not change.
     let mut order: Vec<usize> = (0..slices.len()).collect();
     order.sort_by_key(|&at| is_same(slices[at], &kept[at]));
-    let mut homeless = homeless.into_values();
+    let mut unassigned = unassigned.into_values();
     for &at in &order {
-        let room = ENDPOINTS_PER_SLICE_MAX.saturating_sub(kept[at].len());
-        kept[at].extend(homeless.by_ref().take(room));
+        let free = ENDPOINTS_PER_SLICE_MAX.saturating_sub(kept[at].len());
+        kept[at].extend(unassigned.by_ref().take(free));
     }
     let labels = slice_labels(service);
     let mut remaining = kept.iter().filter(|endpoints| !endpoints.is_empty()).count();
-    let mut spare_kept = false;
+    let mut has_placeholder = false;
     for (slice, endpoints) in slices.iter().zip(kept) {
         // The last slice stays although it is empty.
-        if endpoints.is_empty() && (remaining > 0 || spare_kept) {
+        if endpoints.is_empty() && (remaining > 0 || has_placeholder) {
             plan.write(Write::delete(&***slice));
             continue;
         }
-        spare_kept |= endpoints.is_empty();
+        has_placeholder |= endpoints.is_empty();
         if !is_same(slice, &endpoints) || slice.metadata.labels.as_ref() != Some(&labels) {
             let mut changed = EndpointSlice::clone(slice);
             changed.endpoints = Some(endpoints);
@@ -136,13 +136,13 @@ fn distribute(
             plan.write(Write::update(&changed));
         }
     }
-    let rest: Vec<Endpoint> = homeless.collect();
+    let rest: Vec<Endpoint> = unassigned.collect();
     for chunk in rest.chunks(ENDPOINTS_PER_SLICE_MAX) {
         remaining += 1;
-        makes.push(make(service, group, chunk.to_vec()));
+        to_create.push(new_slice(service, group, chunk.to_vec()));
     }
-    if remaining == 0 && !spare_kept {
-        makes.push(make(service, group, Vec::new()));
+    if remaining == 0 && !has_placeholder {
+        to_create.push(new_slice(service, group, Vec::new()));
     }
 }
 
@@ -156,7 +156,7 @@ fn is_same(slice: &EndpointSlice, endpoints: &[Endpoint]) -> bool {
     slice.endpoints.as_deref().unwrap_or_default() == endpoints
 }
 
-fn make(service: &Service, group: &Group, endpoints: Vec<Endpoint>) -> EndpointSlice {
+fn new_slice(service: &Service, group: &Group, endpoints: Vec<Endpoint>) -> EndpointSlice {
     EndpointSlice {
         metadata: ObjectMeta {
             generate_name: Some(format!("{}-", object::name(&service.metadata))),

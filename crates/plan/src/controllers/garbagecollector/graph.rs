@@ -11,7 +11,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-use super::{Absent, FOREGROUND, ORPHAN};
+use super::{AbsentOwner, FOREGROUND, ORPHAN};
 use crate::action::Kind;
 
 /// An object that has owners, or one of the collector's finalizers.
@@ -64,11 +64,11 @@ impl Object {
     }
 
     /// Whether an owner is certainly not where this object could have it.
-    pub(super) fn is_owner_absent(&self, owner: &OwnerReference, absent: &HashSet<Absent>) -> bool {
-        [None, self.namespace.as_deref()].iter().any(|place| absent.contains(&Absent::of(owner, *place)))
+    pub(super) fn is_owner_absent(&self, owner: &OwnerReference, absent: &HashSet<AbsentOwner>) -> bool {
+        [None, self.namespace.as_deref()].iter().any(|scope| absent.contains(&AbsentOwner::of(owner, *scope)))
     }
 
-    fn waits(&self) -> bool {
+    fn is_finalizing(&self) -> bool {
         self.deleting && (self.foreground || self.orphan)
     }
 }
@@ -94,9 +94,9 @@ fn coordinates(group: &str, kind: &str, name: &str) -> u64 {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
     /// The uids to be looked at.
-    pub look: Vec<String>,
+    pub enqueue: Vec<String>,
     /// Objects that name an owner of another namespace, each with its reference.
-    pub misplaced: Vec<(ObjectReference, OwnerReference)>,
+    pub cross_namespace: Vec<(ObjectReference, OwnerReference)>,
 }
 
 /// The graph of ownership. See the module.
@@ -114,7 +114,7 @@ impl Graph {
     pub fn observe(&mut self, kind: &Arc<Kind>, meta: &ObjectMeta) -> Observed {
         let Some(uid) = meta.uid.clone() else { return Observed::default() };
         let new = Object::of(kind, meta).map(Box::new);
-        let namespace = meta.namespace.as_deref().map(|name| self.namespace(name));
+        let namespace = meta.namespace.as_deref().map(|name| self.intern_namespace(name));
         let coordinates = coordinates(&kind.group, &kind.kind, meta.name.as_deref().unwrap_or_default());
         let known = GraphNode { namespace, coordinates, object: new.clone() };
         let before = self.objects.insert(uid.clone(), known);
@@ -127,12 +127,12 @@ impl Graph {
         if owners_changed {
             self.relink(old.as_deref(), new.as_deref(), &uid, &mut observed);
         }
-        let waits = new.as_ref().is_some_and(|new| new.waits());
-        if waits && !old.as_ref().is_some_and(|old| old.waits()) {
-            observed.look.extend(self.dependents.get(&uid).into_iter().flatten().cloned());
+        let is_finalizing = new.as_ref().is_some_and(|new| new.is_finalizing());
+        if is_finalizing && !old.as_ref().is_some_and(|old| old.is_finalizing()) {
+            observed.enqueue.extend(self.dependents.get(&uid).into_iter().flatten().cloned());
         }
-        if waits {
-            observed.look.push(uid);
+        if is_finalizing {
+            observed.enqueue.push(uid);
         }
         observed
     }
@@ -142,31 +142,31 @@ impl Graph {
         let old_owners = old.map(|old| old.owners.as_slice()).unwrap_or_default();
         for owner in old_owners {
             self.unlink(&owner.uid, uid);
-            if self.object(&owner.uid).is_some_and(Object::waits) {
-                observed.look.push(owner.uid.clone());
+            if self.object(&owner.uid).is_some_and(Object::is_finalizing) {
+                observed.enqueue.push(owner.uid.clone());
             }
         }
         let Some(new) = new else { return };
         for owner in &new.owners {
             self.dependents.entry(owner.uid.clone()).or_default().insert(uid.to_owned());
         }
-        if self.is_doubtful(new) {
-            observed.look.push(uid.to_owned());
+        if self.needs_check(new) {
+            observed.enqueue.push(uid.to_owned());
         }
         let is_new = |owner: &&OwnerReference| old_owners.iter().all(|known| known.uid != owner.uid);
-        let misplaced = new.owners.iter().filter(is_new).find(|owner| self.is_elsewhere(new, owner));
-        observed.misplaced.extend(misplaced.map(|owner| (new.reference(), owner.clone())));
+        let misplaced = new.owners.iter().filter(is_new).find(|owner| self.is_cross_namespace(new, owner));
+        observed.cross_namespace.extend(misplaced.map(|owner| (new.reference(), owner.clone())));
     }
 
     /// Compares the references of dependents that were seen before their owner.
     fn check_dependents(&self, uid: &str, observed: &mut Observed) {
         for dependent in self.dependents(uid) {
             for owner in dependent.owners.iter().filter(|owner| owner.uid == uid) {
-                if self.is_elsewhere(dependent, owner) {
-                    observed.misplaced.push((dependent.reference(), owner.clone()));
+                if self.is_cross_namespace(dependent, owner) {
+                    observed.cross_namespace.push((dependent.reference(), owner.clone()));
                 }
-                if !self.reaches(dependent, owner) {
-                    observed.look.push(dependent.uid.clone());
+                if !self.resolves_owner(dependent, owner) {
+                    observed.enqueue.push(dependent.uid.clone());
                 }
             }
         }
@@ -180,20 +180,20 @@ impl Graph {
         if let Some(last) = namespace.filter(|namespace| Arc::strong_count(namespace) == 2) {
             self.namespaces.remove(&last);
         }
-        let mut look: Vec<String> = self.dependents.get(uid).into_iter().flatten().cloned().collect();
+        let mut enqueue: Vec<String> = self.dependents.get(uid).into_iter().flatten().cloned().collect();
         for owner in old.iter().flat_map(|old| &old.owners) {
             self.unlink(&owner.uid, uid);
-            if self.object(&owner.uid).is_some_and(Object::waits) {
-                look.push(owner.uid.clone());
+            if self.object(&owner.uid).is_some_and(Object::is_finalizing) {
+                enqueue.push(owner.uid.clone());
             }
         }
-        look
+        enqueue
     }
 
     /// Whether an owner has been seen where an object can have one, in the object's namespace or in none, and
     /// is the one that the reference names.
     #[must_use]
-    pub fn reaches(&self, object: &Object, owner: &OwnerReference) -> bool {
+    pub fn resolves_owner(&self, object: &Object, owner: &OwnerReference) -> bool {
         let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
         self.objects.get(&owner.uid).is_some_and(|known| {
             known.coordinates == coordinates(group, &owner.kind, &owner.name)
@@ -202,7 +202,7 @@ impl Graph {
     }
 
     /// Whether an owner has been seen in a namespace that is not the object's.
-    fn is_elsewhere(&self, object: &Object, owner: &OwnerReference) -> bool {
+    fn is_cross_namespace(&self, object: &Object, owner: &OwnerReference) -> bool {
         let namespace = self.objects.get(&owner.uid).and_then(|known| known.namespace.as_deref());
         namespace.is_some() && namespace != object.namespace.as_deref()
     }
@@ -221,12 +221,13 @@ impl Graph {
 
     /// The owners of an object that the graph does not know: they have to be asked for.
     #[must_use]
-    pub fn unknown_owners(&self, uid: &str, absent: &HashSet<Absent>) -> Vec<OwnerReference> {
+    pub fn unknown_owners(&self, uid: &str, absent: &HashSet<AbsentOwner>) -> Vec<OwnerReference> {
         let Some(object) = self.object(uid).filter(|object| !object.deleting) else {
             return Vec::new();
         };
-        let is_unknown =
-            |owner: &&OwnerReference| !self.reaches(object, owner) && !object.is_owner_absent(owner, absent);
+        let is_unknown = |owner: &&OwnerReference| {
+            !self.resolves_owner(object, owner) && !object.is_owner_absent(owner, absent)
+        };
         object.owners.iter().filter(is_unknown).cloned().collect()
     }
 
@@ -249,15 +250,14 @@ impl Graph {
     }
 
     /// Whether one of an object's owners is unknown or about to go.
-    fn is_doubtful(&self, object: &Object) -> bool {
-        object
-            .owners
-            .iter()
-            .any(|owner| !self.reaches(object, owner) || self.object(&owner.uid).is_some_and(Object::waits))
+    fn needs_check(&self, object: &Object) -> bool {
+        object.owners.iter().any(|owner| {
+            !self.resolves_owner(object, owner) || self.object(&owner.uid).is_some_and(Object::is_finalizing)
+        })
     }
 
     /// The one text of a namespace.
-    fn namespace(&mut self, name: &str) -> Arc<str> {
+    fn intern_namespace(&mut self, name: &str) -> Arc<str> {
         if let Some(known) = self.namespaces.get(name) {
             return Arc::clone(known);
         }

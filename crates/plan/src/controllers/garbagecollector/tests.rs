@@ -34,14 +34,14 @@ fn writes(decision: &Decision) -> Vec<String> {
     writes.map(|write| format!("{} {}", write.verb(), write.name())).collect()
 }
 
-fn decide(graph: &Graph, uid: &str, absent: &HashSet<Absent>) -> Decision {
-    plan(graph, uid, Answers { absent, present: &HashSet::new() })
+fn decide(graph: &Graph, uid: &str, absent: &HashSet<AbsentOwner>) -> Decision {
+    plan(graph, uid, OwnerLookups { absent, present: &HashSet::new() })
 }
 
 /// Pods that are not in the namespace of the tests.
-fn gone(names: &[&str]) -> HashSet<Absent> {
+fn gone(names: &[&str]) -> HashSet<AbsentOwner> {
     let references = names.iter().map(|&name| owned("any", &[(name, false)]).owner_references.unwrap());
-    references.map(|owners| Absent::of(&owners[0], Some("ns"))).collect()
+    references.map(|owners| AbsentOwner::of(&owners[0], Some("ns"))).collect()
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn dependents_follow_their_last_owner() {
 #[test]
 fn an_unknown_owner_is_asked_for_before_anything_is_deleted() {
     let mut graph = Graph::default();
-    assert_eq!(graph.observe(&kind(), &owned("child", &[("late", false)])).look, ["uid-child"]);
+    assert_eq!(graph.observe(&kind(), &owned("child", &[("late", false)])).enqueue, ["uid-child"]);
     let unknown = graph.unknown_owners("uid-child", &gone(&[]));
     assert_eq!(unknown.len(), 1);
     assert!(writes(&decide(&graph, "uid-child", &gone(&[]))).is_empty());
@@ -76,11 +76,11 @@ fn orphaning_cuts_references_and_then_lets_go() {
     let mut graph = Graph::default();
     graph.observe(&kind(), &meta("owner"));
     graph.observe(&kind(), &owned("child", &[("owner", true)]));
-    let Observed { look, .. } = graph.observe(&kind(), &deleting(meta("owner"), ORPHAN));
-    assert!(look.contains(&"uid-owner".to_owned()));
+    let Observed { enqueue, .. } = graph.observe(&kind(), &deleting(meta("owner"), ORPHAN));
+    assert!(enqueue.contains(&"uid-owner".to_owned()));
     assert_eq!(writes(&decide(&graph, "uid-owner", &gone(&[]))), ["patch child"]);
-    let Observed { look, .. } = graph.observe(&kind(), &meta("child"));
-    assert_eq!(look, ["uid-owner"]);
+    let Observed { enqueue, .. } = graph.observe(&kind(), &meta("child"));
+    assert_eq!(enqueue, ["uid-owner"]);
     assert_eq!(writes(&decide(&graph, "uid-owner", &gone(&[]))), ["patch owner"]);
 }
 
@@ -90,11 +90,11 @@ fn foreground_deletion_waits_for_blocking_dependents() {
     graph.observe(&kind(), &meta("owner"));
     graph.observe(&kind(), &owned("child", &[("owner", true)]));
     graph.observe(&kind(), &owned("loose", &[("owner", false)]));
-    let Observed { look, .. } = graph.observe(&kind(), &deleting(meta("owner"), FOREGROUND));
-    assert_eq!(look, ["uid-child", "uid-loose", "uid-owner"]);
+    let Observed { enqueue, .. } = graph.observe(&kind(), &deleting(meta("owner"), FOREGROUND));
+    assert_eq!(enqueue, ["uid-child", "uid-loose", "uid-owner"]);
     let waiting = decide(&graph, "uid-owner", &gone(&[]));
     assert!(waiting.plan.actions.is_empty());
-    assert_eq!(waiting.also, ["uid-child"]);
+    assert_eq!(waiting.enqueue, ["uid-child"]);
     assert_eq!(writes(&decide(&graph, "uid-child", &gone(&[]))), ["delete child"]);
     assert_eq!(graph.forget("uid-child"), ["uid-owner"]);
     assert_eq!(writes(&decide(&graph, "uid-owner", &gone(&[]))), ["patch owner"]);
@@ -120,7 +120,7 @@ fn of_cluster(meta: ObjectMeta) -> ObjectMeta {
 }
 
 fn messages(observed: &Observed) -> Vec<String> {
-    observed.misplaced.iter().map(|(dependent, owner)| invalid_namespace(dependent, owner)).collect()
+    observed.cross_namespace.iter().map(|(dependent, owner)| invalid_namespace(dependent, owner)).collect()
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn an_owner_of_another_namespace_is_none() {
     graph.observe(&kind(), &elsewhere(meta("owner")));
     let observed = graph.observe(&kind(), &child);
     assert_eq!(
-        (observed.look.as_slice(), messages(&observed)),
+        (observed.enqueue.as_slice(), messages(&observed)),
         (&["uid-child".to_owned()][..], vec![said.into()])
     );
     assert!(messages(&graph.observe(&kind(), &child)).is_empty(), "told once");
@@ -175,13 +175,13 @@ fn a_reference_with_an_owners_uid_and_another_name_or_kind_is_asked_for() {
         let mut child = owned("child", &[("owner", false)]);
         let reference = &mut child.owner_references.as_mut().unwrap()[0];
         (reference.kind, reference.name) = (kind_name.into(), name.into());
-        let absent = HashSet::from([Absent::of(reference, Some("ns"))]);
+        let absent = HashSet::from([AbsentOwner::of(reference, Some("ns"))]);
         for owner_first in [true, false] {
             let mut graph = Graph::default();
             let (first, second) =
                 if owner_first { (meta("owner"), child.clone()) } else { (child.clone(), meta("owner")) };
             graph.observe(&kind(), &first);
-            assert_eq!(graph.observe(&kind(), &second).look, ["uid-child"]);
+            assert_eq!(graph.observe(&kind(), &second).enqueue, ["uid-child"]);
             assert_eq!(graph.unknown_owners("uid-child", &gone(&[])).len(), 1);
             assert_eq!(writes(&decide(&graph, "uid-child", &absent)), ["delete child"]);
         }
@@ -194,7 +194,7 @@ fn references_go_only_when_every_owner_is_known() {
     graph.observe(&kind(), &owned("child", &[("gone", false), ("unseen", false)]));
     assert!(writes(&decide(&graph, "uid-child", &gone(&["gone"]))).is_empty());
     let (absent, present) = (gone(&["gone"]), HashSet::from(["uid-unseen".to_owned()]));
-    let answers = Answers { absent: &absent, present: &present };
+    let answers = OwnerLookups { absent: &absent, present: &present };
     assert_eq!(writes(&plan(&graph, "uid-child", answers)), ["patch child"]);
 }
 

@@ -7,25 +7,25 @@ use super::ScaleHistory;
 use crate::object;
 
 /// How long a workload keeps the largest size that was recommended, in seconds, unless told otherwise.
-const SHRINK_AFTER_S: i32 = 300;
+const SCALE_DOWN_WINDOW_S: i32 = 300;
 /// The longest time that rules can look back, in seconds: what is older is forgotten.
-const REMEMBERED_S: i64 = 3_600;
+const HISTORY_TTL_S: i64 = 3_600;
 /// What an autoscaler without rules may grow to in any case.
-const GROWS_TO_MIN: i32 = 4;
+const SCALE_UP_LIMIT_MIN: i32 = 4;
 
 /// A size within the rules.
 pub(super) struct NormalizedReplicas {
     pub(super) replicas: i32,
     /// Reason and message of the condition `AbleToScale`.
-    pub(super) able: (&'static str, &'static str),
+    pub(super) able_to_scale: (&'static str, &'static str),
     /// The condition `ScalingLimited`: whether it holds, reason and message.
-    pub(super) bound: (bool, &'static str, &'static str),
+    pub(super) scaling_limited: (bool, &'static str, &'static str),
 }
 
 /// What becomes of a wish for `desired` pods.
-pub(super) fn limit(
+pub(super) fn normalize(
     spec: &HorizontalPodAutoscalerSpec,
-    past: &mut ScaleHistory,
+    history: &mut ScaleHistory,
     current: i32,
     desired: i32,
     now: Timestamp,
@@ -35,25 +35,25 @@ pub(super) fn limit(
         behavior.and_then(|behavior| behavior.scale_up.as_ref()),
         behavior.and_then(|behavior| behavior.scale_down.as_ref()),
     );
-    if past.recommended.is_empty() {
+    if history.recommended.is_empty() {
         // After a start nobody knows what was asked for before.
-        past.recommended.push((now, current));
+        history.recommended.push((now, current));
     }
-    past.recommended.push((now, desired));
-    let oldest = object::after(now, -REMEMBERED_S);
-    past.recommended.retain(|(at, _)| *at > oldest);
-    past.changes.retain(|(at, _)| *at > oldest);
+    history.recommended.push((now, desired));
+    let oldest = object::after(now, -HISTORY_TTL_S);
+    history.recommended.retain(|(at, _)| *at > oldest);
+    history.changes.retain(|(at, _)| *at > oldest);
 
     let within = |rules: Option<&HPAScalingRules>, default_s: i32| {
         let window_s = rules.and_then(|rules| rules.stabilization_window_seconds).unwrap_or(default_s);
         let since = object::after(now, -i64::from(window_s));
-        past.recommended.iter().filter(move |(at, _)| *at > since).map(|(_, size)| *size)
+        history.recommended.iter().filter(move |(at, _)| *at > since).map(|(_, size)| *size)
     };
-    let least = within(up, 0).min().map_or(desired, |size| size.min(desired));
-    let most = within(down, SHRINK_AFTER_S).max().map_or(desired, |size| size.max(desired));
-    let steady = current.clamp(least, most);
-    let able = match steady {
-        _ if steady == desired => ("ReadyForNewScale", "recommended size matches current size"),
+    let min = within(up, 0).min().map_or(desired, |size| size.min(desired));
+    let max = within(down, SCALE_DOWN_WINDOW_S).max().map_or(desired, |size| size.max(desired));
+    let stabilized = current.clamp(min, max);
+    let able_to_scale = match stabilized {
+        _ if stabilized == desired => ("ReadyForNewScale", "recommended size matches current size"),
         _ if desired >= current => (
             "ScaleUpStabilized",
             "recent recommendations were lower than current one, applying the lowest recent recommendation",
@@ -63,56 +63,60 @@ pub(super) fn limit(
             "recent recommendations were higher than current one, applying the highest recent recommendation",
         ),
     };
-    let (replicas, bound) = bounded(spec, past, current, steady, now);
-    NormalizedReplicas { replicas, able, bound }
+    let (replicas, scaling_limited) = apply_limits(spec, history, current, stabilized, now);
+    NormalizedReplicas { replicas, able_to_scale, scaling_limited }
 }
 
-fn bounded(
+fn apply_limits(
     spec: &HorizontalPodAutoscalerSpec,
-    past: &ScaleHistory,
+    history: &ScaleHistory,
     current: i32,
-    wanted: i32,
+    desired: i32,
     now: Timestamp,
 ) -> (i32, (bool, &'static str, &'static str)) {
-    let (least, most) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
-    if wanted > current {
-        let fastest = match &spec.behavior {
-            None => current.saturating_mul(2).max(GROWS_TO_MIN),
-            Some(behavior) => fastest(behavior.scale_up.as_ref(), past, current, now, true).max(current),
+    let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
+    if desired > current {
+        let rate_limit = match &spec.behavior {
+            None => current.saturating_mul(2).max(SCALE_UP_LIMIT_MIN),
+            Some(behavior) => {
+                policy_limit(behavior.scale_up.as_ref(), history, current, now, true).max(current)
+            }
         };
-        if wanted > fastest && fastest < most {
+        if desired > rate_limit && rate_limit < max {
             let message = "the desired replica count is increasing faster than the maximum scale rate";
-            return (fastest, (true, "ScaleUpLimit", message));
+            return (rate_limit, (true, "ScaleUpLimit", message));
         }
     }
-    if wanted < current {
-        let fastest = match &spec.behavior {
+    if desired < current {
+        let rate_limit = match &spec.behavior {
             None => 0,
-            Some(behavior) => fastest(behavior.scale_down.as_ref(), past, current, now, false).min(current),
+            Some(behavior) => {
+                policy_limit(behavior.scale_down.as_ref(), history, current, now, false).min(current)
+            }
         };
-        if wanted < fastest && fastest > least {
+        if desired < rate_limit && rate_limit > min {
             let message = "the desired replica count is decreasing faster than the maximum scale rate";
-            return (fastest, (true, "ScaleDownLimit", message));
+            return (rate_limit, (true, "ScaleDownLimit", message));
         }
     }
-    if wanted > most {
+    if desired > max {
         let message = "the desired replica count is more than the maximum replica count";
-        return (most, (true, "TooManyReplicas", message));
+        return (max, (true, "TooManyReplicas", message));
     }
-    if wanted < least {
+    if desired < min {
         let message = "the desired replica count is less than the minimum replica count";
-        return (least, (true, "TooFewReplicas", message));
+        return (min, (true, "TooFewReplicas", message));
     }
-    (wanted, (false, "DesiredWithinRange", "the desired count is within the acceptable range"))
+    (desired, (false, "DesiredWithinRange", "the desired count is within the acceptable range"))
 }
 
 /// The size that the policies let a workload reach now: what was changed within a policy's period counts.
-fn fastest(
+fn policy_limit(
     rules: Option<&HPAScalingRules>,
-    past: &ScaleHistory,
+    history: &ScaleHistory,
     current: i32,
     now: Timestamp,
-    grows: bool,
+    is_scale_up: bool,
 ) -> i32 {
     let select = rules.and_then(|rules| rules.select_policy.as_deref()).unwrap_or("Max");
     if select == "Disabled" {
@@ -120,16 +124,16 @@ fn fastest(
     }
     let reach = |policy: &HPAScalingPolicy| {
         let since = object::after(now, -i64::from(policy.period_seconds));
-        let changed: i32 = past.changes.iter().filter(|(at, _)| *at > since).map(|(_, by)| *by).sum();
-        let began = current - changed;
-        let by = if grows { policy.value } else { -policy.value };
+        let changed: i32 = history.changes.iter().filter(|(at, _)| *at > since).map(|(_, by)| *by).sum();
+        let at_period_start = current - changed;
+        let by = if is_scale_up { policy.value } else { -policy.value };
         if policy.type_ == "Pods" {
-            return began.saturating_add(by);
+            return at_period_start.saturating_add(by);
         }
-        let share = f64::from(began) * (1.0 + f64::from(by) / 100.0);
-        if grows { share.ceil() as i32 } else { share as i32 }
+        let scaled = f64::from(at_period_start) * (1.0 + f64::from(by) / 100.0);
+        if is_scale_up { scaled.ceil() as i32 } else { scaled as i32 }
     };
     let sizes = rules.and_then(|rules| rules.policies.as_deref()).unwrap_or_default().iter().map(reach);
-    let chosen = if (select == "Max") == grows { sizes.max() } else { sizes.min() };
-    chosen.unwrap_or(if grows { i32::MAX } else { 0 })
+    let chosen = if (select == "Max") == is_scale_up { sizes.max() } else { sizes.min() };
+    chosen.unwrap_or(if is_scale_up { i32::MAX } else { 0 })
 }

@@ -14,7 +14,7 @@ pub(super) struct Sample {
     /// The end of the time that was measured.
     pub(super) at: Timestamp,
     /// Its length.
-    pub(super) over: SignedDuration,
+    pub(super) window: SignedDuration,
 }
 
 fn items(list: &Value) -> &[Value] {
@@ -22,7 +22,7 @@ fn items(list: &Value) -> &[Value] {
 }
 
 /// A list of `PodMetrics` (metrics.k8s.io): what the pods' containers use, or those of one name.
-pub(super) fn of_containers(
+pub(super) fn resource_samples(
     list: &Value,
     resource: &str,
     container: Option<&str>,
@@ -34,26 +34,26 @@ pub(super) fn of_containers(
             .filter_map(|one| value_milli(one.get("usage")?.get(resource)?));
         let used: Vec<i64> = used.collect();
         let name = item.pointer("/metadata/name")?.as_str()?;
-        (!used.is_empty()).then(|| (name.to_owned(), measured(item, used.iter().sum())))
+        (!used.is_empty()).then(|| (name.to_owned(), parse_sample(item, used.iter().sum())))
     };
     items(list).iter().filter_map(sample).collect()
 }
 
 /// A `MetricValueList` (custom.metrics.k8s.io) about pods.
-pub(super) fn of_pods(list: &Value) -> BTreeMap<String, Sample> {
+pub(super) fn pod_samples(list: &Value) -> BTreeMap<String, Sample> {
     let sample = |item: &Value| {
         let name = item.pointer("/describedObject/name")?.as_str()?;
-        Some((name.to_owned(), measured(item, value_milli(item.get("value")?)?)))
+        Some((name.to_owned(), parse_sample(item, value_milli(item.get("value")?)?)))
     };
     items(list).iter().filter_map(sample).collect()
 }
 
-fn measured(item: &Value, milli: i64) -> Sample {
+fn parse_sample(item: &Value, milli: i64) -> Sample {
     let text = |key: &str| item.get(key).and_then(Value::as_str).unwrap_or_default();
     Sample {
         milli,
         at: text("timestamp").parse().unwrap_or(Timestamp::MAX),
-        over: text("window").parse().unwrap_or(SignedDuration::ZERO),
+        window: text("window").parse().unwrap_or(SignedDuration::ZERO),
     }
 }
 
@@ -73,6 +73,6 @@ pub(super) fn milli(quantity: &Text) -> Option<i64> {
 }
 
 /// As the API writes it.
-pub(super) fn text(milli: i64) -> Text {
+pub(super) fn to_quantity(milli: i64) -> Text {
     Text(Quantity::from_milli(milli).to_string())
 }

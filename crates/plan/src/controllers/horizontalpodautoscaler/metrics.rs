@@ -16,15 +16,15 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use serde_json::Value;
 
-use super::figures::{Sample, milli, of_containers, of_pods, text, total};
+use super::figures::{Sample, milli, pod_samples, resource_samples, to_quantity, total};
 use crate::object;
 
 /// How far the figures may be off before the size changes, unless told otherwise.
 const TOLERANCE: f64 = 0.1;
 /// How long the CPU time of a new pod may be that of its start, in seconds.
-const CPU_START_S: i64 = 300;
+const CPU_INITIALIZATION_S: i64 = 300;
 /// How long after its start a pod becomes ready for the first time at the latest, in seconds.
-const FIRST_READY_S: i64 = 30;
+const INITIAL_READINESS_DELAY_S: i64 = 30;
 
 /// What one metric asks for.
 #[derive(Clone, Debug)]
@@ -41,18 +41,18 @@ pub(super) struct Proposal {
 pub(super) struct MetricError {
     /// The reason of the condition.
     pub(super) reason: &'static str,
-    pub(super) why: String,
+    pub(super) message: String,
 }
 
 /// What all metrics of a workload are held against.
-pub(super) struct Scope<'a> {
+pub(super) struct ReplicaCalculator<'a> {
     pods: &'a [Arc<Pod>],
     /// What the workload is to have, and has.
     current: i32,
-    shown: i32,
+    observed: i32,
     /// By how much less or more than its target a figure changes nothing.
-    less: f64,
-    more: f64,
+    down_tolerance: f64,
+    up_tolerance: f64,
     now: Timestamp,
 }
 
@@ -60,101 +60,103 @@ pub(super) struct Scope<'a> {
 type ByPod<'a> = BTreeMap<&'a str, i64>;
 
 /// What each pod is to use.
-enum Goal<'a> {
+enum PodTarget<'a> {
     /// A percentage of what it requests.
-    Share(i64, &'a ByPod<'a>),
+    Utilization(i64, &'a ByPod<'a>),
     /// Thousandths.
-    Amount(i64),
+    AverageValue(i64),
 }
 
 /// How far the pods are from their goal, and what they use on average.
-struct Use {
+struct Usage {
     ratio: f64,
-    share: Option<i64>,
+    utilization: Option<i64>,
     milli: i64,
 }
 
-impl Goal<'_> {
-    fn held_against(&self, used: &ByPod<'_>) -> Result<Use, String> {
+impl PodTarget<'_> {
+    fn usage(&self, used: &ByPod<'_>) -> Result<Usage, String> {
         let total: i64 = used.values().sum();
         let milli = total / i64::try_from(used.len()).unwrap_or(i64::MAX).max(1);
         match self {
-            Self::Amount(wanted) => Ok(Use { ratio: ratio(milli, *wanted), share: None, milli }),
-            Self::Share(wanted, requests) => {
+            Self::AverageValue(target_value) => {
+                Ok(Usage { ratio: ratio(milli, *target_value), utilization: None, milli })
+            }
+            Self::Utilization(target_value, requests) => {
                 let requested: i64 = used.keys().filter_map(|pod| requests.get(pod)).sum();
                 if requested <= 0 {
                     return Err("no metrics returned matched known pods".to_owned());
                 }
                 let share = total.saturating_mul(100) / requested;
-                Ok(Use { ratio: ratio(share, *wanted), share: Some(share), milli })
+                Ok(Usage { ratio: ratio(share, *target_value), utilization: Some(share), milli })
             }
         }
     }
 
     /// What a pod uses that does all it may.
-    fn full(&self, pod: &str) -> i64 {
+    fn fallback_usage(&self, pod: &str) -> i64 {
         match self {
-            Self::Amount(wanted) => *wanted,
-            Self::Share(wanted, requests) => {
-                requests.get(pod).copied().unwrap_or(0).saturating_mul(*wanted.max(&100)) / 100
+            Self::AverageValue(target_value) => *target_value,
+            Self::Utilization(target_value, requests) => {
+                requests.get(pod).copied().unwrap_or(0).saturating_mul(*target_value.max(&100)) / 100
             }
         }
     }
 }
 
-fn ratio(used: i64, wanted: i64) -> f64 {
-    used as f64 / wanted.max(1) as f64
+fn ratio(used: i64, target_value: i64) -> f64 {
+    used as f64 / target_value.max(1) as f64
 }
 
 /// The whole pods that a share of some makes.
-fn pods(share: f64) -> i32 {
+fn ceil_replicas(share: f64) -> i32 {
     share.ceil() as i32
 }
 
-impl<'a> Scope<'a> {
+impl<'a> ReplicaCalculator<'a> {
     pub(super) fn new(
         spec: &HorizontalPodAutoscalerSpec,
         pods: &'a [Arc<Pod>],
         current: i32,
-        shown: i32,
+        observed: i32,
         now: Timestamp,
     ) -> Self {
         let tolerance = |rules: Option<&HPAScalingRules>| {
-            let told = rules.and_then(|rules| rules.tolerance.as_ref()).and_then(milli);
-            told.map_or(TOLERANCE, |milli| milli as f64 / 1000.0)
+            let configured = rules.and_then(|rules| rules.tolerance.as_ref()).and_then(milli);
+            configured.map_or(TOLERANCE, |milli| milli as f64 / 1000.0)
         };
         let behavior = spec.behavior.as_ref();
-        Scope {
+        ReplicaCalculator {
             pods,
             current,
-            shown,
-            less: tolerance(behavior.and_then(|behavior| behavior.scale_down.as_ref())),
-            more: tolerance(behavior.and_then(|behavior| behavior.scale_up.as_ref())),
+            observed,
+            down_tolerance: tolerance(behavior.and_then(|behavior| behavior.scale_down.as_ref())),
+            up_tolerance: tolerance(behavior.and_then(|behavior| behavior.scale_up.as_ref())),
             now,
         }
     }
 
-    fn is_near(&self, ratio: f64) -> bool {
-        (1.0 - self.less..=1.0 + self.more).contains(&ratio)
+    fn is_within_tolerance(&self, ratio: f64) -> bool {
+        (1.0 - self.down_tolerance..=1.0 + self.up_tolerance).contains(&ratio)
     }
 
     /// The size that brings the pods to their goal.
-    fn by_pods(
+    fn replicas_for_pods(
         &self,
         samples: &BTreeMap<String, Sample>,
-        goal: &Goal<'_>,
+        pod_target: &PodTarget<'_>,
         is_cpu: bool,
-    ) -> Result<(i32, Use), String> {
+    ) -> Result<(i32, Usage), String> {
         if self.pods.is_empty() {
             return Err("no pods returned by selector while calculating replica count".to_owned());
         }
-        let (mut used, mut starting, mut silent) = (ByPod::new(), Vec::new(), Vec::new());
+        let (mut used, mut starting, mut missing) = (ByPod::new(), Vec::new(), Vec::new());
         for pod in self.pods.iter().filter(|pod| !object::is_deleting(&pod.metadata)) {
             let name = object::name(&pod.metadata);
             match (object::phase(pod), samples.get(name)) {
                 ("Failed", _) => {}
                 ("Pending", _) => starting.push(name),
-                (_, None) => silent.push(name),
+                (_, None) => missing.push(name),
                 (_, Some(sample)) if is_cpu && self.is_starting(pod, sample) => starting.push(name),
                 (_, Some(sample)) => {
                     used.insert(name, sample.milli);
@@ -164,24 +166,30 @@ impl<'a> Scope<'a> {
         if used.is_empty() {
             return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
         }
-        let first = goal.held_against(&used)?;
+        let first = pod_target.usage(&used)?;
         let some_start = !starting.is_empty() && first.ratio > 1.0;
-        if !some_start && silent.is_empty() {
-            let size =
-                if self.is_near(first.ratio) { self.current } else { pods(first.ratio * used.len() as f64) };
+        if !some_start && missing.is_empty() {
+            let size = if self.is_within_tolerance(first.ratio) {
+                self.current
+            } else {
+                ceil_replicas(first.ratio * used.len() as f64)
+            };
             return Ok((size, first));
         }
-        for pod in silent.into_iter().filter(|_| first.ratio != 1.0) {
-            used.insert(pod, if first.ratio < 1.0 { goal.full(pod) } else { 0 });
+        for pod in missing.into_iter().filter(|_| first.ratio != 1.0) {
+            used.insert(pod, if first.ratio < 1.0 { pod_target.fallback_usage(pod) } else { 0 });
         }
         for pod in starting.into_iter().filter(|_| some_start) {
             used.insert(pod, 0);
         }
-        let second = goal.held_against(&used)?.ratio;
-        let turned = (first.ratio < 1.0) != (second < 1.0);
-        let size = pods(second * used.len() as f64);
+        let second = pod_target.usage(&used)?.ratio;
+        let flipped = (first.ratio < 1.0) != (second < 1.0);
+        let size = ceil_replicas(second * used.len() as f64);
         let contradicts = if second < 1.0 { size > self.current } else { size < self.current };
-        Ok((if turned || contradicts || self.is_near(second) { self.current } else { size }, first))
+        Ok((
+            if flipped || contradicts || self.is_within_tolerance(second) { self.current } else { size },
+            first,
+        ))
     }
 
     /// Whether the CPU time of a pod may be that of its start, or it does not work yet.
@@ -192,47 +200,56 @@ impl<'a> Scope<'a> {
         };
         let since = ready.last_transition_time.as_ref().map_or(started.0, |since| since.0);
         let is_ready = ready.status == "True";
-        if object::after(started.0, CPU_START_S) > self.now {
-            return !is_ready || sample.at < since.saturating_add(sample.over).unwrap_or(since);
+        if object::after(started.0, CPU_INITIALIZATION_S) > self.now {
+            return !is_ready || sample.at < since.saturating_add(sample.window).unwrap_or(since);
         }
-        !is_ready && object::after(started.0, FIRST_READY_S) > since
+        !is_ready && object::after(started.0, INITIAL_READINESS_DELAY_S) > since
     }
 
     /// The size by one figure for the whole workload.
-    fn by_total(&self, total: i64, target: &MetricTarget) -> Result<(i32, MetricValueStatus), String> {
-        if let Some(wanted) = target.value.as_ref().and_then(milli) {
-            let ratio = ratio(total, wanted);
-            let working = self.pods.iter().filter(|pod| object::is_ready(pod)).count();
+    fn replicas_for_total(
+        &self,
+        total: i64,
+        target: &MetricTarget,
+    ) -> Result<(i32, MetricValueStatus), String> {
+        if let Some(target_value) = target.value.as_ref().and_then(milli) {
+            let ratio = ratio(total, target_value);
+            let ready = self.pods.iter().filter(|pod| object::is_ready(pod)).count();
             let size = match self.current {
-                0 => pods(ratio),
-                current if self.is_near(ratio) => current,
-                _ => pods(ratio * working as f64),
+                0 => ceil_replicas(ratio),
+                current if self.is_within_tolerance(ratio) => current,
+                _ => ceil_replicas(ratio * ready as f64),
             };
             return Ok((
                 size,
-                MetricValueStatus { value: Some(text(total)), ..MetricValueStatus::default() },
+                MetricValueStatus { value: Some(to_quantity(total)), ..MetricValueStatus::default() },
             ));
         }
-        let wanted = target.average_value.as_ref().and_then(milli).ok_or("it has no target")?;
-        let each = total / i64::from(self.shown.max(1));
-        let size = if self.shown > 0 && self.is_near(ratio(total, wanted.saturating_mul(self.shown.into()))) {
-            self.shown
+        let target_value = target.average_value.as_ref().and_then(milli).ok_or("it has no target")?;
+        let each = total / i64::from(self.observed.max(1));
+        let size = if self.observed > 0
+            && self.is_within_tolerance(ratio(total, target_value.saturating_mul(self.observed.into())))
+        {
+            self.observed
         } else {
-            pods(ratio(total, wanted))
+            ceil_replicas(ratio(total, target_value))
         };
-        Ok((size, MetricValueStatus { average_value: Some(text(each)), ..MetricValueStatus::default() }))
+        Ok((
+            size,
+            MetricValueStatus { average_value: Some(to_quantity(each)), ..MetricValueStatus::default() },
+        ))
     }
 }
 
 /// What a metric asks for, by what the metrics API answered.
 pub(super) fn propose(
     metric: &MetricSpec,
-    answer: &Result<Value, String>,
-    scope: &Scope<'_>,
+    response: &Result<Value, String>,
+    calculator: &ReplicaCalculator<'_>,
 ) -> Result<Proposal, MetricError> {
     let mut status = MetricStatus { type_: metric.type_.clone(), ..MetricStatus::default() };
     let (reason, name, outcome) = if let Some(source) = &metric.resource {
-        let outcome = of_resource(&source.name, None, &source.target, answer, scope);
+        let outcome = resource_replicas(&source.name, None, &source.target, response, calculator);
         let name = resource_name(&source.name, "resource", &source.target);
         let outcome = outcome.map(|(size, current)| {
             status.resource = Some(ResourceMetricStatus { name: source.name.clone(), current });
@@ -240,7 +257,8 @@ pub(super) fn propose(
         });
         ("FailedGetResourceMetric", name, outcome)
     } else if let Some(source) = &metric.container_resource {
-        let outcome = of_resource(&source.name, Some(&source.container), &source.target, answer, scope);
+        let outcome =
+            resource_replicas(&source.name, Some(&source.container), &source.target, response, calculator);
         let name = resource_name(&source.name, "container resource", &source.target);
         let outcome = outcome.map(|(size, current)| {
             let (container, name) = (source.container.clone(), source.name.clone());
@@ -249,17 +267,23 @@ pub(super) fn propose(
         });
         ("FailedGetContainerResourceMetric", name, outcome)
     } else if let Some(source) = &metric.pods {
-        let outcome = answered(answer).and_then(|list| {
-            let wanted = source.target.average_value.as_ref().and_then(milli).ok_or("it has no target")?;
-            let (size, seen) = scope.by_pods(&of_pods(list), &Goal::Amount(wanted), false)?;
-            let current = MetricValueStatus { average_value: Some(text(seen.milli)), ..Default::default() };
+        let outcome = response_body(response).and_then(|list| {
+            let target_value =
+                source.target.average_value.as_ref().and_then(milli).ok_or("it has no target")?;
+            let (size, usage) = calculator.replicas_for_pods(
+                &pod_samples(list),
+                &PodTarget::AverageValue(target_value),
+                false,
+            )?;
+            let current =
+                MetricValueStatus { average_value: Some(to_quantity(usage.milli)), ..Default::default() };
             status.pods = Some(PodsMetricStatus { current, metric: source.metric.clone() });
             Ok(size)
         });
         ("FailedGetPodsMetric", format!("pods metric {}", source.metric.name), outcome)
     } else if let Some(source) = &metric.object {
-        let outcome = answered(answer).and_then(|list| {
-            let (size, current) = scope.by_total(total(list)?, &source.target)?;
+        let outcome = response_body(response).and_then(|list| {
+            let (size, current) = calculator.replicas_for_total(total(list)?, &source.target)?;
             status.object = Some(ObjectMetricStatus {
                 current,
                 described_object: source.described_object.clone(),
@@ -273,19 +297,19 @@ pub(super) fn propose(
             outcome,
         )
     } else if let Some(source) = &metric.external {
-        let outcome = answered(answer).and_then(|list| {
-            let (size, current) = scope.by_total(total(list)?, &source.target)?;
+        let outcome = response_body(response).and_then(|list| {
+            let (size, current) = calculator.replicas_for_total(total(list)?, &source.target)?;
             status.external = Some(ExternalMetricStatus { current, metric: source.metric.clone() });
             Ok(size)
         });
         ("FailedGetExternalMetric", format!("external metric {}", source.metric.name), outcome)
     } else {
-        let why = format!("unknown metric source type {:?}", metric.type_);
-        return Err(MetricError { reason: "InvalidMetricSourceType", why });
+        let message = format!("unknown metric source type {:?}", metric.type_);
+        return Err(MetricError { reason: "InvalidMetricSourceType", message });
     };
     match outcome {
         Ok(replicas) => Ok(Proposal { replicas, name, status }),
-        Err(why) => Err(MetricError { reason, why: format!("failed to get {name}: {why}") }),
+        Err(message) => Err(MetricError { reason, message: format!("failed to get {name}: {message}") }),
     }
 }
 
@@ -296,33 +320,35 @@ fn resource_name(resource: &str, what: &str, target: &MetricTarget) -> String {
     }
 }
 
-fn answered(answer: &Result<Value, String>) -> Result<&Value, String> {
-    answer.as_ref().map_err(Clone::clone)
+fn response_body(response: &Result<Value, String>) -> Result<&Value, String> {
+    response.as_ref().map_err(Clone::clone)
 }
 
-fn of_resource(
+fn resource_replicas(
     resource: &str,
     container: Option<&str>,
     target: &MetricTarget,
-    answer: &Result<Value, String>,
-    scope: &Scope<'_>,
+    response: &Result<Value, String>,
+    calculator: &ReplicaCalculator<'_>,
 ) -> Result<(i32, MetricValueStatus), String> {
-    let samples = of_containers(answered(answer)?, resource, container);
+    let samples = resource_samples(response_body(response)?, resource, container);
     let requests;
-    let goal = match target.average_utilization {
+    let pod_target = match target.average_utilization {
         Some(share) => {
-            let all = scope.pods.iter();
-            let asked =
+            let all = calculator.pods.iter();
+            let per_pod =
                 all.map(|pod| Ok((object::name(&pod.metadata), requested(pod, resource, container)?)));
-            requests = asked.collect::<Result<ByPod<'_>, String>>()?;
-            Goal::Share(share.into(), &requests)
+            requests = per_pod.collect::<Result<ByPod<'_>, String>>()?;
+            PodTarget::Utilization(share.into(), &requests)
         }
-        None => Goal::Amount(target.average_value.as_ref().and_then(milli).ok_or("it has no target")?),
+        None => {
+            PodTarget::AverageValue(target.average_value.as_ref().and_then(milli).ok_or("it has no target")?)
+        }
     };
-    let (size, seen) = scope.by_pods(&samples, &goal, resource == "cpu")?;
+    let (size, usage) = calculator.replicas_for_pods(&samples, &pod_target, resource == "cpu")?;
     let current = MetricValueStatus {
-        average_utilization: seen.share.map(|share| i32::try_from(share).unwrap_or(i32::MAX)),
-        average_value: Some(text(seen.milli)),
+        average_utilization: usage.utilization.map(|share| i32::try_from(share).unwrap_or(i32::MAX)),
+        average_value: Some(to_quantity(usage.milli)),
         value: None,
     };
     Ok((size, current))

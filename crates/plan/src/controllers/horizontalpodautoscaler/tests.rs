@@ -53,8 +53,8 @@ fn snapshot(autoscaler: HorizontalPodAutoscaler, used: &[Option<i64>]) -> Snapsh
             scale: serde_json::from_value(scale).unwrap(),
         }),
         pods: (0..size).map(pod).collect(),
-        answers: vec![Ok(json!({"items": items}))],
-        past: ScaleHistory::default(),
+        responses: vec![Ok(json!({"items": items}))],
+        history: ScaleHistory::default(),
     }
 }
 
@@ -100,9 +100,9 @@ fn sizes_follow_what_pods_use() {
         // … and never makes a workload smaller.
         (&[Some(40), None], None),
     ];
-    for (used, wanted) in table {
+    for (used, expected) in table {
         let snapshot = snapshot(autoscaler(cpu(50), Value::Null), used);
-        assert_eq!(size(&plan(&snapshot, at(NOW)).plan), *wanted, "{used:?}");
+        assert_eq!(size(&plan(&snapshot, at(NOW)).plan), *expected, "{used:?}");
     }
 }
 
@@ -123,7 +123,7 @@ fn a_workload_shrinks_when_it_has_needed_less_for_a_while() {
     let first = plan(&now, at(NOW));
     assert_eq!(size(&first.plan), None);
     assert_eq!(condition(&first.plan, "AbleToScale"), ("True".into(), "ScaleDownStabilized".into()));
-    now.past = first.past;
+    now.history = first.history;
     assert_eq!(size(&plan(&now, at(NOW + 299)).plan), None);
     assert_eq!(size(&plan(&now, at(NOW + 300)).plan), Some(1));
 }
@@ -141,7 +141,7 @@ fn rules_bound_how_fast_a_workload_changes() {
     assert_eq!(size(&ruled.plan), Some(2));
     // What was added within the minute counts.
     let mut next = snapshot(autoscaler(cpu(50), rules.clone()), &[Some(1_000); 2]);
-    next.past = ruled.past;
+    next.history = ruled.history;
     assert_eq!(size(&plan(&next, at(NOW + 15)).plan), None);
     assert_eq!(size(&plan(&next, at(NOW + 61)).plan), Some(3));
     let idle = plan(&snapshot(autoscaler(cpu(50), rules), &[Some(0); 8]), at(NOW));
@@ -151,7 +151,7 @@ fn rules_bound_how_fast_a_workload_changes() {
 #[test]
 fn what_cannot_be_measured_changes_nothing_and_is_told_once() {
     let mut blind = snapshot(autoscaler(cpu(50), Value::Null), &[Some(100); 2]);
-    blind.answers = vec![Err("the server is gone".into())];
+    blind.responses = vec![Err("the server is gone".into())];
     let first = plan(&blind, at(NOW));
     assert_eq!((size(&first.plan), events(&first.plan)), (None, vec!["FailedGetResourceMetric"]));
     assert_eq!(condition(&first.plan, "ScalingActive"), ("False".into(), "FailedGetResourceMetric".into()));
@@ -171,17 +171,17 @@ fn what_cannot_be_measured_changes_nothing_and_is_told_once() {
 #[test]
 fn a_refused_change_is_told_and_tried_again() {
     let mut busy = snapshot(autoscaler(cpu(50), Value::Null), &[Some(100); 2]);
-    let Decision { mut past, .. } = plan(&busy, at(NOW));
-    past.settled(0, Some("forbidden".into()));
-    assert!(past.changes.is_empty());
-    busy.past = past;
-    let Decision { plan, mut past } = plan(&busy, at(NOW + 15));
+    let Decision { mut history, .. } = plan(&busy, at(NOW));
+    history.record_outcome(0, Some("forbidden".into()));
+    assert!(history.changes.is_empty());
+    busy.history = history;
+    let Decision { plan, mut history } = plan(&busy, at(NOW + 15));
     assert_eq!(condition(&plan, "AbleToScale"), ("False".into(), "FailedUpdateScale".into()));
     let parts: Vec<&str> = plan.writes().map(Write::verb).collect();
     assert_eq!((parts.len(), size(&plan)), (2, Some(4)));
     // The status was written, and then the size.
-    past.settled(2, None);
-    assert_eq!((past.refused, past.changes.len()), (None, 1));
+    history.record_outcome(2, None);
+    assert_eq!((history.scale_error, history.changes.len()), (None, 1));
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn figures_of_other_kinds_count_as_well() {
     let about = json!({"kind": "Ingress", "apiVersion": "networking.k8s.io/v1", "name": "in"});
     let each = json!({"type": "AverageValue", "averageValue": "10"});
     let items = |value: &str| json!({"items": [{"value": value, "describedObject": {"name": "p0"}}]});
-    for (metric, value, wanted) in [
+    for (metric, value, expected) in [
         (json!({"type": "External", "external": {"metric": queue, "target": each}}), "35", Some(4)),
         (json!({"type": "External", "external": {"metric": queue, "target": each}}), "10500m", None),
         (json!({"type": "Pods", "pods": {"metric": queue, "target": each}}), "30", Some(3)),
@@ -202,7 +202,7 @@ fn figures_of_other_kinds_count_as_well() {
         ),
     ] {
         let mut snapshot = snapshot(autoscaler(metric.clone(), Value::Null), &[None]);
-        snapshot.answers = vec![Ok(items(value))];
-        assert_eq!(size(&plan(&snapshot, at(NOW)).plan), wanted, "{metric}");
+        snapshot.responses = vec![Ok(items(value))];
+        assert_eq!(size(&plan(&snapshot, at(NOW)).plan), expected, "{metric}");
     }
 }

@@ -41,10 +41,11 @@ pub(super) fn decide(
 }
 
 pub(super) fn recorded(status: &JobStatus) -> Option<Verdict> {
-    let known = status.conditions.iter().flatten().find(|known| {
-        matches!(known.type_.as_str(), "SuccessCriteriaMet" | "FailureTarget") && known.status == "True"
+    let condition = status.conditions.iter().flatten().find(|condition| {
+        matches!(condition.type_.as_str(), "SuccessCriteriaMet" | "FailureTarget")
+            && condition.status == "True"
     })?;
-    let reason = match known.reason.as_deref() {
+    let reason = match condition.reason.as_deref() {
         Some("CompletionsReached") => "CompletionsReached",
         Some("SuccessPolicy") => "SuccessPolicy",
         Some("PodFailurePolicy") => "PodFailurePolicy",
@@ -53,8 +54,8 @@ pub(super) fn recorded(status: &JobStatus) -> Option<Verdict> {
         Some("FailedIndexes") => "FailedIndexes",
         _ => "BackoffLimitExceeded",
     };
-    let success = known.type_ == "SuccessCriteriaMet";
-    Verdict::new(success, reason, known.message.clone().unwrap_or_default())
+    let success = condition.type_ == "SuccessCriteriaMet";
+    Verdict::new(success, reason, condition.message.clone().unwrap_or_default())
 }
 
 fn failed_by_limits(
@@ -72,14 +73,14 @@ fn failed_by_limits(
         let message = "Job was active longer than specified deadline";
         return Verdict::new(false, "DeadlineExceeded", message);
     }
-    let lost = tally.failed_indexes.len();
-    let most = spec.max_failed_indexes.and_then(|most| usize::try_from(most).ok());
-    if most.is_some_and(|most| lost > most) {
+    let failed = tally.failed_indexes.len();
+    let max = spec.max_failed_indexes.and_then(|max| usize::try_from(max).ok());
+    if max.is_some_and(|max| failed > max) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return Verdict::new(false, "MaxFailedIndexesExceeded", message);
     }
     let all = spec.completions.and_then(|all| usize::try_from(all).ok());
-    if lost > 0 && all.is_some_and(|all| lost + tally.indexes.len() >= all) {
+    if failed > 0 && all.is_some_and(|all| failed + tally.completed_indexes.len() >= all) {
         return Verdict::new(false, "FailedIndexes", "Job has failed indexes");
     }
     None
@@ -107,7 +108,7 @@ fn deadline(spec: &JobSpec, status: &JobStatus) -> Option<Timestamp> {
 }
 
 /// Asks to be called again when the deadline passes.
-pub(super) fn watch_deadline(spec: &JobSpec, status: &JobStatus, plan: &mut Plan) {
+pub(super) fn requeue_at_deadline(spec: &JobSpec, status: &JobStatus, plan: &mut Plan) {
     if let Some(at) = deadline(spec, status) {
         plan.requeue(at);
     }
@@ -116,12 +117,12 @@ pub(super) fn watch_deadline(spec: &JobSpec, status: &JobStatus, plan: &mut Plan
 fn succeeded(spec: &JobSpec, tally: &Tally<'_>) -> Option<Verdict> {
     let rules = spec.success_policy.iter().flat_map(|policy| &policy.rules);
     for (at, rule) in rules.enumerate() {
-        let wanted = rule.succeeded_indexes.as_deref().map(indexes::parse);
-        let met = match &wanted {
-            Some(wanted) => tally.indexes.intersection(wanted).count(),
-            None => tally.indexes.len(),
+        let required = rule.succeeded_indexes.as_deref().map(indexes::parse);
+        let met = match &required {
+            Some(required) => tally.completed_indexes.intersection(required).count(),
+            None => tally.completed_indexes.len(),
         };
-        let all = wanted.map_or(usize::MAX, |wanted| wanted.len());
+        let all = required.map_or(usize::MAX, |required| required.len());
         let needed = rule.succeeded_count.and_then(|count| usize::try_from(count).ok());
         if met >= needed.unwrap_or(all) {
             return Verdict::new(true, "SuccessPolicy", format!("Matched rules at index {at}"));
@@ -179,9 +180,9 @@ fn matches_rule(rule: &PodFailurePolicyRule, pod: &Pod) -> bool {
                 })
         });
     }
-    rule.on_pod_conditions.iter().flatten().any(|wanted| {
-        let status = wanted.status.as_deref().unwrap_or("True");
-        object::pod_condition(pod, &wanted.type_).is_some_and(|known| known.status == status)
+    rule.on_pod_conditions.iter().flatten().any(|required| {
+        let status = required.status.as_deref().unwrap_or("True");
+        object::pod_condition(pod, &required.type_).is_some_and(|condition| condition.status == status)
     })
 }
 

@@ -36,8 +36,8 @@ pub(super) fn failed_indexes<'a>(
     pods: &'a [&Pod],
 ) -> impl Iterator<Item = u32> + 'a {
     let failed = pods.iter().filter(|pod| object::phase(pod) == "Failed");
-    let lost = failed.filter(move |pod| failures(spec, pod) > limit || outcome::fails_index(spec, pod));
-    lost.filter_map(|pod| index_of(pod))
+    let exhausted = failed.filter(move |pod| failures(spec, pod) > limit || outcome::fails_index(spec, pod));
+    exhausted.filter_map(|pod| index_of(pod))
 }
 
 /// Whether a failed pod's count is in no other pod yet.
@@ -59,12 +59,12 @@ pub(super) fn predecessor<'a>(kept: &[&'a Pod], index: u32) -> Option<&'a Pod> {
 pub(super) fn due(
     free: BTreeSet<u32>,
     now: Timestamp,
-    until: impl Fn(u32) -> Option<Timestamp>,
+    backoff_until: impl Fn(u32) -> Option<Timestamp>,
 ) -> (Vec<u32>, Option<Timestamp>) {
     let mut next: Option<Timestamp> = None;
     let mut ready = Vec::new();
     for index in free {
-        match until(index).filter(|at| *at > now) {
+        match backoff_until(index).filter(|at| *at > now) {
             None => ready.push(index),
             Some(at) => next = Some(next.map_or(at, |known| known.min(at))),
         }

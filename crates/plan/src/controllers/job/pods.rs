@@ -33,7 +33,7 @@ pub(super) fn manage(
     let indexed = spec.completion_mode.as_deref() == Some("Indexed");
     let active = tally.active.len();
     let parallelism = usize::try_from(spec.parallelism.unwrap_or(1)).unwrap_or(0);
-    let wanted = match spec.completions {
+    let desired = match spec.completions {
         Some(completions) => {
             let left = usize::try_from(completions - tally.succeeded).unwrap_or(0);
             parallelism.min(left.saturating_sub(tally.failed_indexes.len()))
@@ -41,9 +41,9 @@ pub(super) fn manage(
         None if tally.succeeded > 0 => active.min(parallelism),
         None => parallelism,
     };
-    let mut surplus = if indexed { misfits(spec, tally) } else { Vec::new() };
+    let mut surplus = if indexed { invalid_index_pods(spec, tally) } else { Vec::new() };
     let fitting = active - surplus.len();
-    if fitting > wanted {
+    if fitting > desired {
         let mut rest: Vec<&Pod> = tally
             .active
             .iter()
@@ -54,27 +54,27 @@ pub(super) fn manage(
             let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
             (object::is_ready(pod), object::phase(pod) == "Running", std::cmp::Reverse(created))
         });
-        surplus.extend(rest.into_iter().take(fitting - wanted));
+        surplus.extend(rest.into_iter().take(fitting - desired));
     }
     if !surplus.is_empty() {
-        plan.note(Reason::TooManyPods { active, desired: wanted, deleted: surplus.len() });
+        plan.note(Reason::TooManyPods { active, desired, deleted: surplus.len() });
         return deletions(job, &surplus);
     }
     let only_failed = spec.pod_replacement_policy.as_deref() == Some("Failed");
     let held = if only_failed { active + tally.terminating } else { active };
-    let missing = wanted.saturating_sub(held).min(BURST_PODS_MAX);
+    let missing = desired.saturating_sub(held).min(BURST_PODS_MAX);
     if missing == 0 {
         return Vec::new();
     }
     if per_index::limit(spec).is_some() {
-        return by_index(job, spec, tally, missing, now, plan);
+        return create_per_index(job, spec, tally, missing, now, plan);
     }
     if let Some(at) = backoff_until(pods).filter(|at| *at > now) {
         plan.note(Reason::BacksOffUntil(at));
         plan.requeue(at);
         return Vec::new();
     }
-    plan.note(Reason::TooFewPods { active, desired: wanted, created: missing });
+    plan.note(Reason::TooFewPods { active, desired, created: missing });
     if indexed {
         let free = free_indexes(spec, tally).take(missing);
         free.map(|index| creation(job, spec, Some(index), None)).collect()
@@ -84,7 +84,7 @@ pub(super) fn manage(
 }
 
 /// Creations where each index has its own count of failures, and its own pauses.
-fn by_index(
+fn create_per_index(
     job: &Job,
     spec: &JobSpec,
     tally: &Tally<'_>,
@@ -92,9 +92,9 @@ fn by_index(
     now: Timestamp,
     plan: &mut Plan,
 ) -> Vec<Write> {
-    let before = |index| per_index::predecessor(&tally.kept, index);
+    let before = |index| per_index::predecessor(&tally.awaiting_replacement, index);
     let failures = |index| before(index).map_or(0, |pod| per_index::failures(spec, pod));
-    let until = |index| Some(object::after(ended_at(before(index)?), pause_s(failures(index))));
+    let until = |index| Some(object::after(finished_at(before(index)?), backoff_s(failures(index))));
     let (ready, next) = per_index::due(free_indexes(spec, tally).collect(), now, until);
     if let Some(at) = next {
         plan.requeue(at);
@@ -105,7 +105,7 @@ fn by_index(
 }
 
 /// The pause after so many failures in a row.
-fn pause_s(failures: i32) -> i64 {
+fn backoff_s(failures: i32) -> i64 {
     let doublings = u32::try_from(failures - 1).unwrap_or(0).min(16);
     (BACKOFF_MIN_S << doublings).min(BACKOFF_MAX_S)
 }
@@ -114,7 +114,7 @@ fn pause_s(failures: i32) -> i64 {
 pub(super) fn deletions(job: &Job, pods: &[&Pod]) -> Vec<Write> {
     let outcome_events = OutcomeEvents {
         regarding: object::reference(job),
-        done: ("SuccessfulDelete", "Deleted pod: "),
+        succeeded: ("SuccessfulDelete", "Deleted pod: "),
         failed: ("FailedDelete", "Error deleting: "),
     };
     let some = pods.iter().take(BURST_PODS_MAX);
@@ -122,11 +122,11 @@ pub(super) fn deletions(job: &Job, pods: &[&Pod]) -> Vec<Write> {
 }
 
 /// Active pods whose index is done, taken twice or out of range.
-fn misfits<'a>(spec: &JobSpec, tally: &Tally<'a>) -> Vec<&'a Pod> {
+fn invalid_index_pods<'a>(spec: &JobSpec, tally: &Tally<'a>) -> Vec<&'a Pod> {
     let mut taken = BTreeSet::new();
     let fits = |pod: &Pod, taken: &mut BTreeSet<u32>| {
         index_of(pod).is_some_and(|index| {
-            is_in_range(index, spec) && !tally.indexes.contains(&index) && taken.insert(index)
+            is_in_range(index, spec) && !tally.completed_indexes.contains(&index) && taken.insert(index)
         })
     };
     tally.active.iter().copied().filter(|pod| !fits(pod, &mut taken)).collect()
@@ -136,7 +136,7 @@ fn free_indexes(spec: &JobSpec, tally: &Tally<'_>) -> impl Iterator<Item = u32> 
     let taken: BTreeSet<u32> = tally.active.iter().filter_map(|pod| index_of(pod)).collect();
     let all = 0..u32::try_from(spec.completions.unwrap_or(0)).unwrap_or(0);
     all.filter(move |index| {
-        let ended = tally.indexes.contains(index) || tally.failed_indexes.contains(index);
+        let ended = tally.completed_indexes.contains(index) || tally.failed_indexes.contains(index);
         !taken.contains(index) && !ended
     })
 }
@@ -145,23 +145,23 @@ fn free_indexes(spec: &JobSpec, tally: &Tally<'_>) -> impl Iterator<Item = u32> 
 fn backoff_until(pods: &[&Pod]) -> Option<Timestamp> {
     let ended = |phase: &str| {
         let of_phase = pods.iter().filter(|pod| object::phase(pod) == phase);
-        of_phase.map(|pod| ended_at(pod)).collect::<Vec<Timestamp>>()
+        of_phase.map(|pod| finished_at(pod)).collect::<Vec<Timestamp>>()
     };
     let success = ended("Succeeded").into_iter().max().unwrap_or(Timestamp::MIN);
     let failures: Vec<Timestamp> = ended("Failed").into_iter().filter(|at| *at > success).collect();
     let last = failures.iter().max().copied()?;
-    Some(object::after(last, pause_s(i32::try_from(failures.len()).unwrap_or(i32::MAX))))
+    Some(object::after(last, backoff_s(i32::try_from(failures.len()).unwrap_or(i32::MAX))))
 }
 
 /// When the last of a pod's containers ended; if none says so, when the pod was made.
-fn ended_at(pod: &Pod) -> Timestamp {
+fn finished_at(pod: &Pod) -> Timestamp {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
-    let ends = statuses.into_iter().flatten().filter_map(|container| {
+    let finish_times = statuses.into_iter().flatten().filter_map(|container| {
         let terminated = container.state.as_ref()?.terminated.as_ref()?;
         terminated.finished_at.as_ref().map(|time| time.0)
     });
-    let made = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
-    ends.max().or(made).unwrap_or(Timestamp::MIN)
+    let created_at = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    finish_times.max().or(created_at).unwrap_or(Timestamp::MIN)
 }
 
 fn creation(job: &Job, spec: &JobSpec, index: Option<u32>, failures: Option<i32>) -> Write {
@@ -172,7 +172,7 @@ fn creation(job: &Job, spec: &JobSpec, index: Option<u32>, failures: Option<i32>
     }
     Write::create(&pod).with_events(OutcomeEvents {
         regarding: object::reference(job),
-        done: ("SuccessfulCreate", "Created pod: "),
+        succeeded: ("SuccessfulCreate", "Created pod: "),
         failed: ("FailedCreate", "Error creating: "),
     })
 }

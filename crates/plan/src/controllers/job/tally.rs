@@ -22,14 +22,14 @@ pub(super) struct Tally<'a> {
     /// Failed so far, counted or not, without those that the failure policy ignores.
     pub(super) failed: i32,
     /// The indexes that have succeeded.
-    pub(super) indexes: BTreeSet<u32>,
+    pub(super) completed_indexes: BTreeSet<u32>,
     /// The indexes that were given up.
     pub(super) failed_indexes: BTreeSet<u32>,
     /// Failed pods that hold the count of their index until they have a successor.
-    pub(super) kept: Vec<&'a Pod>,
+    pub(super) awaiting_replacement: Vec<&'a Pod>,
     /// Pods that are on record in the status and can let their finalizer go.
     pub(super) to_release: Vec<&'a Pod>,
-    waiting: bool,
+    has_uncounted: bool,
 }
 
 impl<'a> Tally<'a> {
@@ -53,14 +53,14 @@ impl<'a> Tally<'a> {
         let mut counted_succeeded = status.succeeded.unwrap_or(0) + newly_succeeded;
         let counted_failed = status.failed.unwrap_or(0) + newly_failed;
 
-        let mut done = indexes::parse(status.completed_indexes.as_deref().unwrap_or_default());
+        let mut completed = indexes::parse(status.completed_indexes.as_deref().unwrap_or_default());
         let limit = per_index::limit(spec);
-        let mut lost = indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
+        let mut failed_indexes = indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
         if let Some(limit) = limit {
-            lost.extend(
+            failed_indexes.extend(
                 per_index::failed_indexes(spec, limit, pods).filter(|index| is_in_range(*index, spec)),
             );
-            lost.retain(|index| !done.contains(index));
+            failed_indexes.retain(|index| !completed.contains(index));
         }
         let counts_indexes = limit.is_some() && outcome::recorded(status).is_none();
         let mut tally = Tally {
@@ -68,11 +68,11 @@ impl<'a> Tally<'a> {
             terminating: 0,
             succeeded: 0,
             failed: 0,
-            indexes: BTreeSet::new(),
+            completed_indexes: BTreeSet::new(),
             failed_indexes: BTreeSet::new(),
-            kept: Vec::new(),
+            awaiting_replacement: Vec::new(),
             to_release: Vec::new(),
-            waiting: false,
+            has_uncounted: false,
         };
         let succeeded = uncounted.succeeded.get_or_insert_default();
         let failed = uncounted.failed.get_or_insert_default();
@@ -94,16 +94,16 @@ impl<'a> Tally<'a> {
                 continue;
             }
             let open = index_of(pod).is_some_and(|index| {
-                is_in_range(index, spec) && !done.contains(&index) && !lost.contains(&index)
+                is_in_range(index, spec) && !completed.contains(&index) && !failed_indexes.contains(&index)
             });
             if counts_indexes && phase == "Failed" && open && per_index::is_latest(spec, pod, pods) {
-                tally.kept.push(pod);
+                tally.awaiting_replacement.push(pod);
                 continue;
             }
             tally.to_release.push(pod);
             if phase == "Succeeded" && indexed {
                 // The index itself is the record.
-                done.extend(index_of(pod).filter(|index| is_in_range(*index, spec)));
+                completed.extend(index_of(pod).filter(|index| is_in_range(*index, spec)));
             } else if phase == "Succeeded" {
                 tally.record(succeeded, pod);
             } else if !outcome::is_ignored(spec, pod) {
@@ -111,20 +111,20 @@ impl<'a> Tally<'a> {
             }
         }
         let length = |uids: &[String]| i32::try_from(uids.len()).unwrap_or(i32::MAX);
-        let held = i32::try_from(tally.kept.len()).unwrap_or(i32::MAX);
+        let held = i32::try_from(tally.awaiting_replacement.len()).unwrap_or(i32::MAX);
         tally.failed = (counted_failed + length(failed)).saturating_add(held);
-        tally.waiting =
+        tally.has_uncounted =
             held > 0 || !tally.to_release.is_empty() || !succeeded.is_empty() || !failed.is_empty();
         if indexed {
-            counted_succeeded = i32::try_from(done.len()).unwrap_or(i32::MAX);
+            counted_succeeded = i32::try_from(completed.len()).unwrap_or(i32::MAX);
             tally.succeeded = counted_succeeded;
-            status.completed_indexes = Some(indexes::format(&done)).filter(|text| !text.is_empty());
+            status.completed_indexes = Some(indexes::format(&completed)).filter(|text| !text.is_empty());
         } else {
             tally.succeeded = counted_succeeded + length(succeeded);
         }
-        status.failed_indexes = limit.map(|_| indexes::format(&lost));
-        tally.indexes = done;
-        tally.failed_indexes = lost;
+        status.failed_indexes = limit.map(|_| indexes::format(&failed_indexes));
+        tally.completed_indexes = completed;
+        tally.failed_indexes = failed_indexes;
         let some = |count: i32| (count > 0).then_some(count);
         status.active = some(i32::try_from(tally.active.len()).unwrap_or(i32::MAX));
         status.ready = Some(ready);
@@ -148,13 +148,13 @@ impl<'a> Tally<'a> {
             uids.push(uid.to_owned());
         } else {
             self.to_release.pop();
-            self.waiting = true;
+            self.has_uncounted = true;
         }
     }
 
     /// Whether every pod that has ended is in the counters.
     pub(super) fn is_counted(&self) -> bool {
-        !self.waiting
+        !self.has_uncounted
     }
 }
 

@@ -199,7 +199,7 @@ fn suspending_ends_pods_and_resuming_starts_anew() {
 fn a_finished_job_lives_on_for_its_ttl() {
     let mut one = change(job(1, Some(1)), |spec| spec.ttl_seconds_after_finished = Some(30));
     let mut status = JobStatus::default();
-    set(&mut status, "Complete", "True", "CompletionsReached", "", at(100));
+    set_condition(&mut status, "Complete", "True", "CompletionsReached", "", at(100));
     one.status = Some(status);
     let (plan, writes) = step(&mut one, vec![], 110);
     assert!(writes.is_empty());

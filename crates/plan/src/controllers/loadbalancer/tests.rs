@@ -51,7 +51,7 @@ fn settle(snapshot: &mut Snapshot) -> Vec<String> {
 }
 
 /// For each Service, its addresses and the ports that are served.
-fn shown(snapshot: &Snapshot) -> Vec<String> {
+fn assignments(snapshot: &Snapshot) -> Vec<String> {
     let show = |service: &Service| {
         let addresses = ingress(service).iter().filter_map(|entry| entry.ip.clone());
         let ports = ingress(service).iter().take(1).flat_map(|entry| entry.ports.iter().flatten());
@@ -70,10 +70,10 @@ fn a_port_stays_with_its_holder_and_then_goes_to_the_oldest() {
     add(&mut snapshot, "a", "80", json!({}));
     let in_use = "port 80/TCP is in use by Service ns/c";
     assert_eq!(settle(&mut snapshot), [in_use, &format!("{in_use}; port 81/SCTP is neither TCP nor UDP")]);
-    assert_eq!(shown(&snapshot), ["10.1.0.1 10.1.0.2 80", "10.1.0.1 10.1.0.2 80", ""]);
+    assert_eq!(assignments(&snapshot), ["10.1.0.1 10.1.0.2 80", "10.1.0.1 10.1.0.2 80", ""]);
     snapshot.services.remove(0);
     settle(&mut snapshot);
-    assert_eq!(shown(&snapshot)[1], "10.1.0.1 10.1.0.2 80");
+    assert_eq!(assignments(&snapshot)[1], "10.1.0.1 10.1.0.2 80");
     assert_eq!(condition(&snapshot.services[1].0), None);
 }
 
@@ -93,7 +93,7 @@ fn which_nodes_serve() {
         add(&mut snapshot, "a", "80", spec);
         snapshot.services[0].1.push(Arc::new(serde_json::from_value(slice.clone()).unwrap()));
         assert_eq!(settle(&mut snapshot).len(), warnings);
-        assert_eq!(shown(&snapshot), [expected]);
+        assert_eq!(assignments(&snapshot), [expected]);
     }
 }
 
@@ -112,7 +112,7 @@ fn addresses_of_a_range_are_kept_requested_and_used_up() {
         "loadBalancerIP 192.0.3.1 is not in the range 192.0.2.0/30",
     ];
     assert_eq!(settle(&mut snapshot), expected);
-    assert_eq!(shown(&snapshot), ["192.0.2.2 80", "192.0.2.1 80", "", "", ""]);
+    assert_eq!(assignments(&snapshot), ["192.0.2.2 80", "192.0.2.1 80", "", "", ""]);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_cluster_without_nodes_assigns_nothing() {
     settle(&mut snapshot);
     snapshot.nodes.clear();
     settle(&mut snapshot);
-    assert_eq!(shown(&snapshot), [""]);
+    assert_eq!(assignments(&snapshot), [""]);
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_service_of_another_type_loses_the_condition() {
     add(&mut snapshot, "a", "80/SCTP", json!({}));
     settle(&mut snapshot);
     Arc::make_mut(&mut snapshot.services[0].0).spec.as_mut().unwrap().type_ = Some("ClusterIP".into());
-    assert!(concerns(&snapshot.services[0].0));
+    assert!(is_relevant(&snapshot.services[0].0));
     settle(&mut snapshot);
-    assert!(!concerns(&snapshot.services[0].0));
+    assert!(!is_relevant(&snapshot.services[0].0));
 }

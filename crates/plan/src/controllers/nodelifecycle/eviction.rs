@@ -16,7 +16,7 @@ pub(super) fn evict(snapshot: &Snapshot, now: Timestamp, plan: &mut Plan) {
         return;
     }
     for pod in snapshot.pods.iter().filter(|pod| object::is_active(pod)) {
-        match leaves_at(pod, &taints, snapshot.tainted_at) {
+        match eviction_time(pod, &taints, snapshot.tainted_at) {
             None => {}
             Some(at) if at > now => plan.requeue(at),
             Some(_) => delete(pod, now, plan),
@@ -31,7 +31,7 @@ pub(super) fn cancel(snapshot: &Snapshot, plan: &mut Plan) {
         return;
     }
     for pod in snapshot.pods.iter().filter(|pod| object::is_active(pod)) {
-        if leaves_at(pod, &taints, snapshot.tainted_at).is_some() {
+        if eviction_time(pod, &taints, snapshot.tainted_at).is_some() {
             let (namespace, name) = names(pod);
             let message = format!("Cancelling deletion of Pod {namespace}/{name}");
             plan.event(object::reference(&**pod), Severity::Normal, "TaintManagerEviction", message);
@@ -49,10 +49,10 @@ fn names(pod: &Pod) -> (&str, &str) {
 }
 
 /// When a pod has to leave; `None` if it may stay for good.
-fn leaves_at(pod: &Pod, taints: &[&Taint], seen_at: Timestamp) -> Option<Timestamp> {
+fn eviction_time(pod: &Pod, taints: &[&Taint], seen_at: Timestamp) -> Option<Timestamp> {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref());
     let tolerations = tolerations.unwrap_or_default();
-    let mut leaves: Option<Timestamp> = None;
+    let mut earliest: Option<Timestamp> = None;
     for taint in taints {
         let since = taint.time_added.as_ref().map_or(seen_at, |time| time.0);
         let mut tolerating = tolerations.iter().filter(|one| tolerates(one, taint)).peekable();
@@ -62,18 +62,18 @@ fn leaves_at(pod: &Pod, taints: &[&Taint], seen_at: Timestamp) -> Option<Timesta
         // A toleration without a time tolerates for good; the shortest of the others counts.
         if let Some(seconds) = tolerating.filter_map(|one| one.toleration_seconds).min() {
             let at = object::after(since, seconds.max(0));
-            leaves = Some(leaves.map_or(at, |already| already.min(at)));
+            earliest = Some(earliest.map_or(at, |already| already.min(at)));
         }
     }
-    leaves
+    earliest
 }
 
 fn delete(pod: &Pod, now: Timestamp, plan: &mut Plan) {
     let (namespace, name) = names(pod);
     let message = format!("Marking for deletion Pod {namespace}/{name}");
     plan.event(object::reference(pod), Severity::Normal, "TaintManagerEviction", message);
-    let why = "Taint manager: deleting due to NoExecute taint";
-    let condition = object::disruption_target("DeletionByTaintManager", why, now);
+    let detail = "Taint manager: deleting due to NoExecute taint";
+    let condition = object::disruption_target("DeletionByTaintManager", detail, now);
     let patch = json!({
         "metadata": { "uid": pod.metadata.uid },
         "status": { "conditions": [condition] },

@@ -26,14 +26,14 @@ fn node(ready: &str, taints: &[(&str, &str)]) -> Node {
 
 fn snapshot(node: Node, heard_at: i64, pods: Vec<Arc<Pod>>) -> Snapshot {
     let node = Arc::new(node);
-    let admission = Admission::Granted;
+    let permit = EvictionPermit::Granted;
     Snapshot {
         node,
         is_new: false,
-        is_gone: false,
-        heard_at: at(heard_at),
+        is_deleted: false,
+        heartbeat_at: at(heard_at),
         tainted_at: at(100),
-        admission,
+        permit,
         pods,
     }
 }
@@ -71,7 +71,7 @@ fn events_tell_of_nodes_that_come_and_go() {
             "Node n event: Registered Node n in Controller",
         ),
         (
-            Snapshot { is_gone: true, ..known },
+            Snapshot { is_deleted: true, ..known },
             "RemovingNode",
             "Node n event: Removing Node n from Controller",
         ),
@@ -155,8 +155,8 @@ fn taints_that_evict_are_withheld_and_taken_back() {
     let node =
         node("Unknown", &[(UNREACHABLE, NO_SCHEDULE), (UNREACHABLE, NO_EXECUTE), ("mine", NO_EXECUTE)]);
     let event = Some(("EvictionsStopped", "why".to_owned()));
-    let admission = Admission::Withheld { until: Some(at(120)), event };
-    let facts = Snapshot { admission, ..snapshot(node, 99, vec![]) };
+    let permit = EvictionPermit::Withheld { until: Some(at(120)), event };
+    let facts = Snapshot { permit, ..snapshot(node, 99, vec![]) };
     let plan = plan(&facts, at(100));
     assert_eq!(plan.requeue_at, Some(at(120)));
     let [Action::Event { reason: "EvictionsStopped", severity: Severity::Warning, .. }, Action::Write(write)] =

@@ -49,7 +49,7 @@ pub enum ZoneState {
 
 /// Whether a node that is not ready may get the taint that evicts its pods.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Admission {
+pub enum EvictionPermit {
     /// It may, or nobody asks for it.
     Granted,
     /// It may not, or not yet.
@@ -115,7 +115,7 @@ impl Zone {
 #[derive(Debug, Default)]
 struct Unready {
     is_granted: bool,
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// What a review found.
@@ -139,9 +139,9 @@ pub struct Zones {
 impl Zones {
     /// Counts the nodes of each zone, and sets the pace of their evictions.
     pub fn review(&mut self, nodes: &[Arc<Node>], now: Timestamp) -> Outcome {
-        let was_cut_off = self.is_cut_off(|zone| zone.state != ZoneState::Initial, |zone| zone.state);
+        let was_cut_off = self.is_fully_disrupted(|zone| zone.state != ZoneState::Initial, |zone| zone.state);
         self.count(nodes);
-        let is_cut_off = self.is_cut_off(|_| true, Zone::computed_state);
+        let is_cut_off = self.is_fully_disrupted(|_| true, Zone::computed_state);
         if is_cut_off {
             for zone in self.zones.values_mut() {
                 (zone.state, zone.interval) = (ZoneState::FullDisruption, None);
@@ -156,14 +156,14 @@ impl Zones {
             let state = if zone.size == 0 { ZoneState::Initial } else { zone.computed_state() };
             if was_cut_off || state != zone.state {
                 zone.enter(state, now);
-                self.unready.values_mut().for_each(|node| node.is_told = false);
+                self.unready.values_mut().for_each(|node| node.is_reported = false);
             }
         }
         if was_cut_off { Outcome::Resumed } else { Outcome::Steady }
     }
 
     /// Whether there are zones, and none of them has a ready node.
-    fn is_cut_off(&self, counts: impl Fn(&Zone) -> bool, state: impl Fn(&Zone) -> ZoneState) -> bool {
+    fn is_fully_disrupted(&self, counts: impl Fn(&Zone) -> bool, state: impl Fn(&Zone) -> ZoneState) -> bool {
         let mut zones = self.zones.values().filter(|zone| zone.size > 0 && counts(zone)).peekable();
         zones.peek().is_some() && zones.all(|zone| state(zone) == ZoneState::FullDisruption)
     }
@@ -195,30 +195,30 @@ impl Zones {
 
     /// Whether the pods of a node may be evicted if it is not ready. A node keeps its admission until it is
     /// ready again, or none is.
-    pub fn admit(&mut self, node: &Node, now: Timestamp) -> Admission {
+    pub fn request_permit(&mut self, node: &Node, now: Timestamp) -> EvictionPermit {
         let name = object::name(&node.metadata);
         if is_ready(node) {
             self.unready.remove(name);
-            return Admission::Granted;
+            return EvictionPermit::Granted;
         }
         let zones = &mut self.zones;
-        let Some((zone, known)) = zones.get_mut(&zone_of(node)).zip(self.unready.get_mut(name)) else {
-            return Admission::Withheld { until: None, event: None };
+        let Some((zone, entry)) = zones.get_mut(&zone_of(node)).zip(self.unready.get_mut(name)) else {
+            return EvictionPermit::Withheld { until: None, event: None };
         };
-        if known.is_granted {
-            return Admission::Granted;
+        if entry.is_granted {
+            return EvictionPermit::Granted;
         }
         match zone.interval {
             Some(interval) if zone.next_at <= now => {
                 zone.next_at = now.checked_add(interval).unwrap_or(Timestamp::MAX);
                 zone.evictions += 1;
-                known.is_granted = true;
-                Admission::Granted
+                entry.is_granted = true;
+                EvictionPermit::Granted
             }
             interval => {
-                let is_told = std::mem::replace(&mut known.is_told, true);
-                let event = if is_told { None } else { explanation(name, zone) };
-                Admission::Withheld { until: interval.map(|_| zone.next_at), event }
+                let is_reported = std::mem::replace(&mut entry.is_reported, true);
+                let event = if is_reported { None } else { withheld_event(name, zone) };
+                EvictionPermit::Withheld { until: interval.map(|_| zone.next_at), event }
             }
         }
     }
@@ -252,19 +252,19 @@ impl Zones {
 }
 
 /// Why a node is not emptied, where its zone is out of order.
-fn explanation(name: &str, zone: &Zone) -> Option<(&'static str, String)> {
-    let (reason, why) = match (zone.state, zone.interval) {
+fn withheld_event(name: &str, zone: &Zone) -> Option<(&'static str, String)> {
+    let (reason, cause) = match (zone.state, zone.interval) {
         (ZoneState::FullDisruption, None) => {
             ("EvictionsStopped", "no node of the cluster is ready".to_owned())
         }
         (ZoneState::PartialDisruption, interval) => {
-            let why = format!("{} of {} nodes of its zone are not ready", zone.unready, zone.size);
-            (if interval.is_some() { "EvictionsSlowed" } else { "EvictionsStopped" }, why)
+            let cause = format!("{} of {} nodes of its zone are not ready", zone.unready, zone.size);
+            (if interval.is_some() { "EvictionsSlowed" } else { "EvictionsStopped" }, cause)
         }
         _ => return None,
     };
     let what = if reason == "EvictionsSlowed" { "are evicted later" } else { "are not evicted" };
-    Some((reason, format!("Node {name} is not ready, but its pods {what}: {why}")))
+    Some((reason, format!("Node {name} is not ready, but its pods {what}: {cause}")))
 }
 
 fn is_ready(node: &Node) -> bool {
@@ -309,7 +309,7 @@ mod tests {
         for second in from..to {
             for node in nodes {
                 let waits = zones.waiting().any(|name| Some(name) == node.metadata.name.as_deref());
-                if waits && zones.admit(node, at(second)) == Admission::Granted {
+                if waits && zones.request_permit(node, at(second)) == EvictionPermit::Granted {
                     times.push(second);
                 }
             }
@@ -348,12 +348,12 @@ mod tests {
     fn who_is_cut_off_evicts_nobody_and_begins_anew_when_the_link_is_back() {
         let mut zones = Zones::default();
         zones.review(&zone("a", 4, 1), at(0));
-        assert_eq!(zones.admit(&node("a0", "a", false), at(0)), Admission::Granted);
+        assert_eq!(zones.request_permit(&node("a0", "a", false), at(0)), EvictionPermit::Granted);
 
         let dead = zone("a", 4, 4);
         assert_eq!(zones.review(&dead, at(100)), Outcome::Stopped);
-        let Admission::Withheld { until: None, event: Some((reason, message)) } =
-            zones.admit(&dead[0], at(100))
+        let EvictionPermit::Withheld { until: None, event: Some((reason, message)) } =
+            zones.request_permit(&dead[0], at(100))
         else {
             panic!("the admission of before is taken back")
         };
@@ -363,8 +363,8 @@ mod tests {
             "Node a0 is not ready, but its pods are not evicted: no node of the cluster is ready"
         );
         assert_eq!(
-            zones.admit(&dead[0], at(101)),
-            Admission::Withheld { until: None, event: None },
+            zones.request_permit(&dead[0], at(101)),
+            EvictionPermit::Withheld { until: None, event: None },
             "told once"
         );
         assert_eq!(zones.review(&dead, at(105)), Outcome::Steady);
@@ -382,9 +382,12 @@ mod tests {
         let mut zones = Zones::default();
         zones.review(&zone("a", 2, 0), at(0));
         let silent = node("a0", "a", false);
-        assert_eq!(zones.admit(&silent, at(1)), Admission::Withheld { until: None, event: None });
+        assert_eq!(
+            zones.request_permit(&silent, at(1)),
+            EvictionPermit::Withheld { until: None, event: None }
+        );
         zones.review(&zone("a", 2, 1), at(5));
-        assert_eq!(zones.admit(&silent, at(5)), Admission::Granted);
+        assert_eq!(zones.request_permit(&silent, at(5)), EvictionPermit::Granted);
     }
 
     #[test]
@@ -402,7 +405,7 @@ mod tests {
         let mut zones = Zones::default();
         let nodes = zone("a", 4, 1);
         zones.review(&nodes, at(0));
-        zones.admit(&nodes[0], at(0));
+        zones.request_permit(&nodes[0], at(0));
         let mut text = String::new();
         zones.render_metrics(&mut text);
         for line in [
@@ -411,7 +414,7 @@ mod tests {
             "node_collector_unhealthy_nodes_in_zone{zone=\":\0:a\"} 1",
             "node_collector_evictions_total{zone=\":\0:a\"} 1",
         ] {
-            assert!(text.lines().any(|known| known == line), "{line} is not in {text}");
+            assert!(text.lines().any(|entry| entry == line), "{line} is not in {text}");
         }
     }
 }

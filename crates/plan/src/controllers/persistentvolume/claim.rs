@@ -10,9 +10,9 @@ use crate::action::{Plan, Severity, Write};
 use crate::object;
 use crate::reason::Reason;
 use crate::storage::claim::{
-    class_of, has_chosen_class, is_meant, phase, selected_node, volume_of, waits_for_pod,
+    class_of, has_explicit_class, phase, refers_to, selected_node, volume_of, waits_for_consumer,
 };
-use crate::storage::matching::{best, check, is_promised, with_claim_ref};
+use crate::storage::matching::{best_match, check, is_prebound, with_claim_ref};
 use crate::storage::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONER, PROVISIONER_BETA, SELECTED_NODE, local_path,
 };
@@ -20,43 +20,43 @@ use crate::storage::{
 pub(super) fn plan(view: &ClaimView, now: Timestamp, plan: &mut Plan) {
     let claim = &*view.claim;
     if object::annotation(&claim.metadata, BIND_COMPLETED).is_some() {
-        keep(view, now, plan);
+        sync_bound(view, now, plan);
     } else if !object::is_deleting(&claim.metadata) {
-        seek(view, plan);
+        sync_unbound(view, plan);
     }
 }
 
 /// A claim that has had its volume keeps it, or is told that it is lost.
-fn keep(view: &ClaimView, now: Timestamp, plan: &mut Plan) {
+fn sync_bound(view: &ClaimView, now: Timestamp, plan: &mut Plan) {
     let claim = &*view.claim;
     let name = volume_of(claim);
     if name.is_empty() {
         let message = "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!";
-        return lost(claim, "ClaimLost", message, plan);
+        return mark_lost(claim, "ClaimLost", message, plan);
     }
-    let Some(volume) = named(view, name) else {
+    let Some(volume) = find_volume(view, name) else {
         let message = "Bound claim has lost its PersistentVolume. Data on the volume is lost!";
-        return lost(claim, "ClaimLost", message, plan);
+        return mark_lost(claim, "ClaimLost", message, plan);
     };
     match volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) {
-        Some(known) if is_meant(known, &claim.metadata) => {
-            settle(volume, claim, plan);
+        Some(existing) if refers_to(existing, &claim.metadata) => {
+            sync_status(volume, claim, plan);
             if plan.actions.is_empty() {
                 resize::plan(view, volume, now, plan);
             }
         }
         None => {
             plan.write(Write::update(&with_claim_ref(volume, claim)));
-            settle(volume, claim, plan);
+            sync_status(volume, claim, plan);
         }
         Some(_) => {
             let message = "Two claims are bound to the same volume, this one is bound incorrectly";
-            lost(claim, "ClaimMisbound", message, plan);
+            mark_lost(claim, "ClaimMisbound", message, plan);
         }
     }
 }
 
-fn lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str, plan: &mut Plan) {
+fn mark_lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str, plan: &mut Plan) {
     if phase(claim) == "Lost" {
         return;
     }
@@ -65,20 +65,20 @@ fn lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str, plan
 }
 
 /// A claim without a volume looks for one.
-fn seek(view: &ClaimView, plan: &mut Plan) {
+fn sync_unbound(view: &ClaimView, plan: &mut Plan) {
     let claim = &*view.claim;
     if !volume_of(claim).is_empty() {
-        return take_named(view, plan);
+        return bind_named(view, plan);
     }
-    if let (false, Some(class)) = (has_chosen_class(claim), &view.default_class) {
+    if let (false, Some(class)) = (has_explicit_class(claim), &view.default_class) {
         plan.note(Reason::TakesDefaultClass);
         let mut chosen = claim.clone();
         chosen.spec.get_or_insert_default().storage_class_name = Some(class.clone());
         return plan.write(Write::update(&chosen));
     }
-    let waits = view.class.as_ref().is_some_and(|class| waits_for_pod(class));
+    let waits = view.class.as_ref().is_some_and(|class| waits_for_consumer(class));
     let waits = waits && selected_node(claim).is_none();
-    if let Some(volume) = best(view.volumes.iter().map(|volume| &**volume), claim, waits) {
+    if let Some(volume) = best_match(view.volumes.iter().map(|volume| &**volume), claim, waits) {
         return bind(volume, claim, plan);
     }
     if waits {
@@ -103,43 +103,43 @@ fn seek(view: &ClaimView, plan: &mut Plan) {
             warn(claim, "ProvisioningFailed", message, plan);
         }
         (Some(class), _) if class.provisioner == local_path::PROVISIONER => provision(view, class, plan),
-        (Some(class), _) => ask_provisioner(claim, &class.provisioner, plan),
+        (Some(class), _) => provision_external(claim, &class.provisioner, plan),
     }
 }
 
 /// A user has said which volume it is to be.
-fn take_named(view: &ClaimView, plan: &mut Plan) {
+fn bind_named(view: &ClaimView, plan: &mut Plan) {
     let claim = &*view.claim;
     let name = volume_of(claim);
-    let Some(volume) = named(view, name) else {
+    let Some(volume) = find_volume(view, name) else {
         return plan.note(Reason::WaitsForVolume(name.to_owned()));
     };
     let is_free = volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none());
-    if !is_free && !is_promised(volume, claim) {
+    if !is_free && !is_prebound(volume, claim) {
         let message = format!("volume \"{name}\" already bound to a different claim.");
         return warn(claim, "FailedBinding", message, plan);
     }
     match check(volume, claim) {
         Ok(()) => bind(volume, claim, plan),
-        Err(why) => {
-            let message = format!("Cannot bind to requested volume \"{name}\": {why}");
+        Err(error) => {
+            let message = format!("Cannot bind to requested volume \"{name}\": {error}");
             warn(claim, "VolumeMismatch", message, plan);
         }
     }
 }
 
-fn named<'a>(view: &'a ClaimView, name: &str) -> Option<&'a PersistentVolume> {
+fn find_volume<'a>(view: &'a ClaimView, name: &str) -> Option<&'a PersistentVolume> {
     view.volumes.iter().map(|volume| &**volume).find(|volume| object::name(&volume.metadata) == name)
 }
 
 /// Makes volume and claim each other's.
 fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim, plan: &mut Plan) {
-    let known = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
-    if known.is_none_or(|known| known.uid != claim.metadata.uid) {
+    let existing = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    if existing.is_none_or(|existing| existing.uid != claim.metadata.uid) {
         plan.write(Write::update(&with_claim_ref(volume, claim)));
     }
     plan.write(Write::update(&bound(claim, volume)));
-    settle(volume, claim, plan);
+    sync_status(volume, claim, plan);
 }
 
 fn bound(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> PersistentVolumeClaim {
@@ -154,13 +154,13 @@ fn bound(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Persistent
 }
 
 /// Brings the claim's status in line with its volume.
-fn settle(volume: &PersistentVolume, claim: &PersistentVolumeClaim, plan: &mut Plan) {
+fn sync_status(volume: &PersistentVolume, claim: &PersistentVolumeClaim, plan: &mut Plan) {
     let spec = volume.spec.clone().unwrap_or_default();
-    let known = claim.status.clone().unwrap_or_default();
-    let is_told = known.phase.as_deref() == Some("Bound")
-        && known.access_modes == spec.access_modes
-        && known.capacity.is_some();
-    if !is_told {
+    let existing = claim.status.clone().unwrap_or_default();
+    let is_current = existing.phase.as_deref() == Some("Bound")
+        && existing.access_modes == spec.access_modes
+        && existing.capacity.is_some();
+    if !is_current {
         let status = json!({
             "phase": "Bound", "accessModes": spec.access_modes, "capacity": spec.capacity,
         });
@@ -172,21 +172,23 @@ fn settle(volume: &PersistentVolume, claim: &PersistentVolumeClaim, plan: &mut P
 fn provision(view: &ClaimView, class: &StorageClass, plan: &mut Plan) {
     let claim = &*view.claim;
     let volumes = || view.volumes.iter().map(|volume| &**volume);
-    let made = match place(view) {
+    let provisioned = match target_node(view) {
         Some(node) => local_path::provision(claim, class, node, volumes()),
-        None => Err(local_path::Refusal::NotOffered(selected_node(claim).unwrap_or_default().to_owned())),
+        None => {
+            Err(local_path::ProvisionError::NotOffered(selected_node(claim).unwrap_or_default().to_owned()))
+        }
     };
-    match made {
+    match provisioned {
         Ok(volume) => {
             plan.write(Write::create(&volume));
             let message = format!("Successfully provisioned volume {}", object::name(&volume.metadata));
             record_event(claim, "ProvisioningSucceeded", message, plan);
             plan.write(Write::update(&bound(claim, &volume)));
-            settle(&volume, claim, plan);
+            sync_status(&volume, claim, plan);
         }
-        Err(why) => {
+        Err(error) => {
             let class = object::name(&class.metadata);
-            let message = format!("failed to provision volume with StorageClass \"{class}\": {why}");
+            let message = format!("failed to provision volume with StorageClass \"{class}\": {error}");
             warn(claim, "ProvisioningFailed", message, plan);
             if selected_node(claim).is_some() {
                 // So the scheduler looks for another node.
@@ -200,7 +202,7 @@ fn provision(view: &ClaimView, class: &StorageClass, plan: &mut Plan) {
 }
 
 /// The node that the scheduler has chosen; without one that which has most room.
-fn place(view: &ClaimView) -> Option<&Node> {
+fn target_node(view: &ClaimView) -> Option<&Node> {
     let mut nodes = view.nodes.iter().map(|node| &**node);
     match selected_node(&view.claim) {
         Some(name) => nodes.find(|node| object::name(&node.metadata) == name),
@@ -211,14 +213,14 @@ fn place(view: &ClaimView) -> Option<&Node> {
 }
 
 /// Tells the provisioner of somebody else that it is its turn.
-fn ask_provisioner(claim: &PersistentVolumeClaim, provisioner: &str, plan: &mut Plan) {
+fn provision_external(claim: &PersistentVolumeClaim, provisioner: &str, plan: &mut Plan) {
     if object::annotation(&claim.metadata, PROVISIONER) != Some(provisioner) {
-        let mut asking = claim.clone();
-        let annotations = asking.metadata.annotations.get_or_insert_default();
+        let mut annotated = claim.clone();
+        let annotations = annotated.metadata.annotations.get_or_insert_default();
         for key in [PROVISIONER, PROVISIONER_BETA] {
             annotations.insert(key.to_owned(), provisioner.to_owned());
         }
-        plan.write(Write::update(&asking));
+        plan.write(Write::update(&annotated));
     }
     let message = format!(
         "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually \

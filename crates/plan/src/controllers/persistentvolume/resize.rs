@@ -13,11 +13,11 @@ use super::{ClaimView, status_patch};
 use crate::action::{Plan, Write};
 use crate::object;
 use crate::reason::Reason;
-use crate::storage::claim::{capacity_bytes, has_bytes, requested_bytes};
-use crate::storage::local_path::{self, Refusal};
+use crate::storage::claim::{capacity_bytes, requested_bytes, status_bytes};
+use crate::storage::local_path::{self, ProvisionError};
 
 /// How soon to look again whether a full disk has room.
-const LOOK_AGAIN: SignedDuration = SignedDuration::from_secs(60);
+const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(60);
 /// The conditions of a claim that tell of its growth.
 const CONDITIONS: [&str; 4] =
     ["Resizing", "FileSystemResizePending", "ControllerResizeError", "NodeResizeError"];
@@ -28,28 +28,28 @@ pub(super) fn plan(view: &ClaimView, volume: &PersistentVolume, now: Timestamp, 
     if local_path::node_of(volume).is_none() || object::is_deleting(&claim.metadata) {
         return;
     }
-    let (wanted, had) = (requested_bytes(claim), capacity_bytes(volume));
-    if wanted <= had && wanted <= has_bytes(claim) {
+    let (desired, current) = (requested_bytes(claim), capacity_bytes(volume));
+    if desired <= current && desired <= status_bytes(claim) {
         if is_resizing(claim) {
             plan.note(Reason::ResizeIsNotNeeded);
-            plan.write(finished(claim));
+            plan.write(finish_resize(claim));
         }
         return;
     }
-    if had < wanted {
-        let room = local_path::room_on_node(volume, &view.nodes, &view.volumes, wanted - had);
-        if let Err(why) = room {
-            plan.requeue(now.checked_add(LOOK_AGAIN).unwrap_or(Timestamp::MAX));
-            return refuse(claim, volume, &why, now, plan);
+    if current < desired {
+        let space = local_path::check_expansion(volume, &view.nodes, &view.volumes, desired - current);
+        if let Err(error) = space {
+            plan.requeue(now.checked_add(RETRY_DELAY).unwrap_or(Timestamp::MAX));
+            return mark_infeasible(claim, volume, &error, now, plan);
         }
-        begin(claim, volume, now, plan);
+        start_resize(claim, volume, now, plan);
     }
-    plan.write(finished(claim));
+    plan.write(finish_resize(claim));
     record_event(claim, "VolumeResizeSuccessful", "Resize volume succeeded", plan);
 }
 
 /// Tells that the volume grows, and has it grow.
-fn begin(claim: &PersistentVolumeClaim, volume: &PersistentVolume, now: Timestamp, plan: &mut Plan) {
+fn start_resize(claim: &PersistentVolumeClaim, volume: &PersistentVolume, now: Timestamp, plan: &mut Plan) {
     plan.write(status_patch(
         claim,
         json!({
@@ -69,8 +69,9 @@ fn begin(claim: &PersistentVolumeClaim, volume: &PersistentVolume, now: Timestam
 
 /// The write that gives a claim what it asks for, if that is more than it has, and takes away what told of its
 /// growth.
-fn finished(claim: &PersistentVolumeClaim) -> Write {
-    let storage = if requested_bytes(claim) > has_bytes(claim) { requested(claim) } else { had(claim) };
+fn finish_resize(claim: &PersistentVolumeClaim) -> Write {
+    let storage =
+        if requested_bytes(claim) > status_bytes(claim) { requested(claim) } else { status_capacity(claim) };
     let status = json!({
         "capacity": { "storage": storage },
         "allocatedResources": { "storage": storage },
@@ -80,18 +81,18 @@ fn finished(claim: &PersistentVolumeClaim) -> Write {
     status_patch(claim, status)
 }
 
-fn refuse(
+fn mark_infeasible(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
-    why: &Refusal,
+    why: &ProvisionError,
     now: Timestamp,
     plan: &mut Plan,
 ) {
     let name = object::name(&volume.metadata);
     let message =
         format!("resize volume \"{name}\" by resizer \"{}\" failed: {why}", local_path::PROVISIONER);
-    let told = claim.status.as_ref().and_then(|status| status.conditions.as_ref());
-    if told.into_iter().flatten().any(|known| known.message.as_ref() == Some(&message)) {
+    let reported = claim.status.as_ref().and_then(|status| status.conditions.as_ref());
+    if reported.into_iter().flatten().any(|existing| existing.message.as_ref() == Some(&message)) {
         return;
     }
     let error = condition("ControllerResizeError", Some(message.clone()), now);
@@ -116,10 +117,10 @@ fn is_resizing(claim: &PersistentVolumeClaim) -> bool {
 /// The claim's conditions with another one, or none, of its growth.
 fn conditions(
     claim: &PersistentVolumeClaim,
-    of_growth: Option<PersistentVolumeClaimCondition>,
+    resize: Option<PersistentVolumeClaimCondition>,
 ) -> Vec<PersistentVolumeClaimCondition> {
-    let known = claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
-    known.into_iter().filter(|one| !CONDITIONS.contains(&one.type_.as_str())).chain(of_growth).collect()
+    let existing = claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
+    existing.into_iter().filter(|one| !CONDITIONS.contains(&one.type_.as_str())).chain(resize).collect()
 }
 
 fn condition(kind: &str, message: Option<String>, now: Timestamp) -> PersistentVolumeClaimCondition {
@@ -137,6 +138,6 @@ fn requested(claim: &PersistentVolumeClaim) -> Option<&str> {
     Some(resources.requests.as_ref()?.get("storage")?.0.as_str())
 }
 
-fn had(claim: &PersistentVolumeClaim) -> Option<&str> {
+fn status_capacity(claim: &PersistentVolumeClaim) -> Option<&str> {
     Some(claim.status.as_ref()?.capacity.as_ref()?.get("storage")?.0.as_str())
 }

@@ -12,7 +12,7 @@ use crate::storage::testing::{claim, volume};
 use crate::storage::{BIND_COMPLETED, PROVISIONED_BY, SELECTED_NODE, local_path};
 
 /// What a plan does, in words: `update PersistentVolume v`, `event Reason`.
-fn told(plan: &Plan) -> Vec<String> {
+fn summarize(plan: &Plan) -> Vec<String> {
     let one = |action: &Action| match action {
         Action::Write(write) => format!("{} {} {}", write.verb(), write.kind().kind, write.name()),
         Action::Event { reason, .. } => format!("event {reason}"),
@@ -22,7 +22,7 @@ fn told(plan: &Plan) -> Vec<String> {
 }
 
 fn of_claim(view: ClaimView) -> Vec<String> {
-    told(&plan(&Snapshot::Claim(view), at(1)))
+    summarize(&plan(&Snapshot::Claim(view), at(1)))
 }
 
 fn view(claim: PersistentVolumeClaim, volumes: Vec<PersistentVolume>) -> ClaimView {
@@ -164,7 +164,7 @@ fn a_local_volume_grows_with_its_claim() {
     assert!(of_claim(growing("1Gi", json!({}))).is_empty());
     let plan = plan(&Snapshot::Claim(growing("2Gi", json!({}))), at(1));
     assert_eq!(
-        told(&plan),
+        summarize(&plan),
         [
             "patch PersistentVolumeClaim c",
             "event Resizing",
@@ -198,7 +198,7 @@ fn a_local_volume_grows_with_its_claim() {
 #[test]
 fn a_claim_may_give_up_growing_beyond_the_disk() {
     let refused = plan(&Snapshot::Claim(growing("4Gi", json!({}))), at(1));
-    assert_eq!(told(&refused), ["patch PersistentVolumeClaim c", "event VolumeResizeFailed"]);
+    assert_eq!(summarize(&refused), ["patch PersistentVolumeClaim c", "event VolumeResizeFailed"]);
     assert_eq!(refused.requeue_at, Some(at(61)));
     let status = patches(&refused)[0]["status"].clone();
     assert_eq!(status["allocatedResourceStatuses"]["storage"], "ControllerResizeInfeasible");
@@ -246,7 +246,7 @@ fn volumes_follow_their_claims() {
         Arc::new(volume)
     };
     let run = |volume: Arc<PersistentVolume>, claim: Option<PersistentVolumeClaim>| {
-        told(&plan(&Snapshot::Volume(volume, claim.map(Arc::new)), at(1)))
+        summarize(&plan(&Snapshot::Volume(volume, claim.map(Arc::new)), at(1)))
     };
     let patch = "patch PersistentVolume v";
     let local = Some(local_path::PROVISIONER);

@@ -14,23 +14,23 @@ use crate::storage::{BOUND_BY_CONTROLLER, PROVISIONED_BY, local_path};
 pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>, plan: &mut Plan) {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let uid = reference.and_then(|reference| reference.uid.as_deref()).filter(|uid| !uid.is_empty());
-    let Some(uid) = uid else { return become_phase(volume, "Available", None, plan) };
+    let Some(uid) = uid else { return set_phase(volume, "Available", None, plan) };
     match claim.filter(|claim| object::uid(&claim.metadata) == uid) {
-        None => release(volume, plan),
+        None => reclaim(volume, plan),
         Some(claim) => match volume_of(claim) {
-            name if name == object::name(&volume.metadata) => become_phase(volume, "Bound", None, plan),
+            name if name == object::name(&volume.metadata) => set_phase(volume, "Bound", None, plan),
             "" => plan.note(Reason::ClaimIsAboutToBind),
             _ if object::annotation(&volume.metadata, PROVISIONED_BY).is_some() => {
                 plan.note(Reason::VolumeIsOfAnotherClaim);
-                release(volume, plan);
+                reclaim(volume, plan);
             }
-            _ => plan.write(let_go(volume)),
+            _ => plan.write(unbind(volume)),
         },
     }
 }
 
 /// Its claim is gone: the volume goes, or is kept for somebody to look at.
-fn release(volume: &PersistentVolume, plan: &mut Plan) {
+fn reclaim(volume: &PersistentVolume, plan: &mut Plan) {
     if phase(volume) == "Failed" {
         return;
     }
@@ -38,30 +38,31 @@ fn release(volume: &PersistentVolume, plan: &mut Plan) {
     let provisioner = object::annotation(&volume.metadata, PROVISIONED_BY);
     match (policy.unwrap_or("Retain"), provisioner) {
         ("Delete", Some(local_path::PROVISIONER)) => {
-            become_phase(volume, "Released", None, plan);
+            set_phase(volume, "Released", None, plan);
             if !object::is_deleting(&volume.metadata) {
                 plan.write(Write::delete(volume));
             }
         }
         ("Delete", None) => {
-            let why = "error getting deleter volume plugin for volume: no deletable volume plugin matched";
-            fail(volume, "VolumeFailedDelete", why, plan);
+            let message =
+                "error getting deleter volume plugin for volume: no deletable volume plugin matched";
+            fail(volume, "VolumeFailedDelete", message, plan);
         }
         ("Recycle", _) => {
-            let why = "no recyclable volume plugin matched: delete the volume and make it anew";
-            fail(volume, "VolumeFailedRecycle", why, plan);
+            let message = "no recyclable volume plugin matched: delete the volume and make it anew";
+            fail(volume, "VolumeFailedRecycle", message, plan);
         }
-        _ => become_phase(volume, "Released", None, plan),
+        _ => set_phase(volume, "Released", None, plan),
     }
 }
 
-fn fail(volume: &PersistentVolume, reason: &'static str, why: &str, plan: &mut Plan) {
-    become_phase(volume, "Failed", Some(why), plan);
-    plan.event(object::reference(volume), Severity::Warning, reason, why);
+fn fail(volume: &PersistentVolume, reason: &'static str, message: &str, plan: &mut Plan) {
+    set_phase(volume, "Failed", Some(message), plan);
+    plan.event(object::reference(volume), Severity::Warning, reason, message);
 }
 
 /// The write that takes the claim out of a volume. What a user has promised stays promised to that name.
-fn let_go(volume: &PersistentVolume) -> Write {
+fn unbind(volume: &PersistentVolume) -> Write {
     let mut free = volume.clone();
     let spec = free.spec.get_or_insert_default();
     let by_controller =
@@ -79,8 +80,8 @@ fn phase(volume: &PersistentVolume) -> &str {
     volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
 
-fn become_phase(volume: &PersistentVolume, wanted: &str, message: Option<&str>, plan: &mut Plan) {
-    if phase(volume) != wanted {
-        plan.write(status_patch(volume, json!({ "phase": wanted, "message": message })));
+fn set_phase(volume: &PersistentVolume, desired: &str, message: Option<&str>, plan: &mut Plan) {
+    if phase(volume) != desired {
+        plan.write(status_patch(volume, json!({ "phase": desired, "message": message })));
     }
 }

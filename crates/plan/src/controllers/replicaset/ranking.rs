@@ -25,7 +25,7 @@ pub(super) fn compare(
     node_name(a)
         .is_some()
         .cmp(&node_name(b).is_some())
-        .then_with(|| stage(a).cmp(&stage(b)))
+        .then_with(|| phase_rank(a).cmp(&phase_rank(b)))
         .then_with(|| object::is_ready(a).cmp(&object::is_ready(b)))
         .then_with(|| cost(a).cmp(&cost(b)))
         .then_with(|| crowd(b).cmp(&crowd(a)))
@@ -35,7 +35,7 @@ pub(super) fn compare(
         .then_with(|| a.metadata.uid.cmp(&b.metadata.uid))
 }
 
-fn stage(pod: &Pod) -> u8 {
+fn phase_rank(pod: &Pod) -> u8 {
     match object::phase(pod) {
         "Pending" => 0,
         "Unknown" => 1,

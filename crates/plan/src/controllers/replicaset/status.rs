@@ -13,11 +13,16 @@ use crate::object;
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// The status that `pods` amount to. Asks to be called again when a ready pod becomes available.
-pub(super) fn of(snapshot: &Snapshot, pods: &[&Pod], now: Timestamp, plan: &mut Plan) -> ReplicaSetStatus {
+pub(super) fn compute(
+    snapshot: &Snapshot,
+    pods: &[&Pod],
+    now: Timestamp,
+    plan: &mut Plan,
+) -> ReplicaSetStatus {
     let set = &*snapshot.replica_set;
     let spec = set.spec.clone().unwrap_or_default();
     let template = spec.template.and_then(|template| template.metadata);
-    let wanted_labels = template.and_then(|meta| meta.labels).unwrap_or_default();
+    let template_labels = template.and_then(|meta| meta.labels).unwrap_or_default();
     let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
     let (mut replicas, mut labelled, mut ready, mut available, mut terminating) = (0, 0, 0, 0, 0);
     for pod in pods {
@@ -28,7 +33,7 @@ pub(super) fn of(snapshot: &Snapshot, pods: &[&Pod], now: Timestamp, plan: &mut 
             continue;
         }
         replicas += 1;
-        if object::has_labels(&wanted_labels, pod.metadata.labels.as_ref()) {
+        if object::has_labels(&template_labels, pod.metadata.labels.as_ref()) {
             labelled += 1;
         }
         let Some(at) = object::available_at(pod, min_ready_s) else { continue };
@@ -54,8 +59,8 @@ pub(super) fn of(snapshot: &Snapshot, pods: &[&Pod], now: Timestamp, plan: &mut 
 fn conditions(snapshot: &Snapshot, now: Timestamp) -> Option<Vec<ReplicaSetCondition>> {
     let status = snapshot.replica_set.status.as_ref();
     let mut conditions = status.and_then(|status| status.conditions.clone()).unwrap_or_default();
-    let known = conditions.iter().position(|condition| condition.type_ == REPLICA_FAILURE);
-    match (&snapshot.failure, known) {
+    let existing = conditions.iter().position(|condition| condition.type_ == REPLICA_FAILURE);
+    match (&snapshot.failure, existing) {
         (None, None) => {}
         (None, Some(at)) => {
             conditions.remove(at);

@@ -149,7 +149,7 @@ fn rescale(plan: &mut Plan, workload: &Workload, replicas: i32, concurrency: u64
         part: WrittenPart::Scale,
         patch: Patch::Merge(patch),
     });
-    let (reason, why) = match (workload.replicas, replicas) {
+    let (reason, cause) = match (workload.replicas, replicas) {
         (_, 0) => ("ScaledToZero", "no load for the idle time".to_owned()),
         (0, _) => ("Activated", format!("concurrency is {concurrency}")),
         _ => ("SuccessfulRescale", format!("concurrency is {concurrency}")),
@@ -158,9 +158,9 @@ fn rescale(plan: &mut Plan, workload: &Workload, replicas: i32, concurrency: u64
         workload.reference(),
         Severity::Normal,
         reason,
-        format!("New size: {replicas}; reason: {why}"),
+        format!("New size: {replicas}; reason: {cause}"),
     );
-    plan.note(Reason::Rescales { from: workload.replicas, to: replicas, why });
+    plan.note(Reason::Rescales { from: workload.replicas, to: replicas, cause });
 }
 
 pub(super) fn after(since: Timestamp, time: Duration) -> Timestamp {

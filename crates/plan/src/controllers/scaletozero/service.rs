@@ -37,19 +37,19 @@ pub fn can_activate(service: &Service) -> bool {
 /// Why a pod does not get to run, if something is in its way.
 #[must_use]
 pub fn blocker(pod: &Pod) -> Option<String> {
-    let told = |reason: &str, message: &Option<String>| match message {
+    let describe = |reason: &str, message: &Option<String>| match message {
         Some(message) => format!("{reason}: {message}"),
         None => reason.to_owned(),
     };
     if let Some(condition) = object::pod_condition(pod, "PodScheduled").filter(|it| it.status == "False") {
-        return Some(told(condition.reason.as_deref().unwrap_or("Unschedulable"), &condition.message));
+        return Some(describe(condition.reason.as_deref().unwrap_or("Unschedulable"), &condition.message));
     }
     let status = pod.status.as_ref()?;
     let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
     containers.filter_map(|container| container.state.as_ref()?.waiting.as_ref()).find_map(|waiting| {
         let reason = waiting.reason.as_deref()?;
         (![CONTAINER_CREATING, POD_INITIALIZING, COMPILING].contains(&reason))
-            .then(|| told(reason, &waiting.message))
+            .then(|| describe(reason, &waiting.message))
     })
 }
 
@@ -81,8 +81,8 @@ fn blocked(workloads: &[(Workload, Vec<Arc<Pod>>)]) -> Option<(&Workload, String
         return None;
     }
     workloads.iter().filter(|(workload, _)| workload.replicas > 0).find_map(|(workload, pods)| {
-        let of_pods = pods.iter().filter(|pod| object::is_active(pod)).find_map(|pod| blocker(pod));
-        let reason = of_pods.or_else(|| workload.failure.as_deref().map(creation_failure))?;
+        let pod_reason = pods.iter().filter(|pod| object::is_active(pod)).find_map(|pod| blocker(pod));
+        let reason = pod_reason.or_else(|| workload.failure.as_deref().map(creation_failure))?;
         Some((workload, reason.chars().take(REASON_CHARS_MAX).collect()))
     })
 }

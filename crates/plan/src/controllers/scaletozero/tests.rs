@@ -29,7 +29,7 @@ fn deployment(replicas: i32, settings: &[(&str, &str)], conditions: Value) -> Va
 
 fn workload(replicas: i32, settings: &[(&str, &str)], conditions: Value) -> Workload {
     let deployment: Deployment = serde_json::from_value(deployment(replicas, settings, conditions)).unwrap();
-    Workload::of_deployment(&deployment).unwrap()
+    Workload::from_deployment(&deployment).unwrap()
 }
 
 fn snapshot(workload: Workload) -> WorkloadSnapshot {
@@ -140,7 +140,7 @@ fn a_bad_value_is_told_and_the_workload_still_wakes() {
 fn the_replica_sets_of_a_deployment_are_left_to_it() {
     let mut set = deployment(1, &[], json!([]));
     let of =
-        |set: &Value| Workload::of_replica_set(&serde_json::from_value::<ReplicaSet>(set.clone()).unwrap());
+        |set: &Value| Workload::from_replica_set(&serde_json::from_value::<ReplicaSet>(set.clone()).unwrap());
     assert!(of(&set).is_some());
     set["metadata"]["ownerReferences"] =
         json!([{"kind": "Deployment", "name": "web", "uid": "1", "controller": true}]);
@@ -153,7 +153,8 @@ fn a_custom_resource_is_read_by_its_paths() {
     let meta = serde_json::from_value(deployment(0, &[], json!([]))["metadata"].clone()).unwrap();
     let fields = json!({"spec": {"size": 2}, "status": {"selector": "a=1,b==2,c!=3,d in (4)"}});
     let kind = Kind::of::<Deployment>();
-    let found = Workload::of_custom(&kind, &serde_json::from_value(paths).unwrap(), &meta, &fields).unwrap();
+    let found =
+        Workload::from_custom(&kind, &serde_json::from_value(paths).unwrap(), &meta, &fields).unwrap();
     assert_eq!((found.replicas, json!(found.pod_labels)), (2, json!({"a": "1", "b": "2"})));
 }
 

@@ -43,7 +43,7 @@ pub struct ScalePaths {
 impl Workload {
     /// `None`, as for each kind, where it lacks the annotation or is being deleted.
     #[must_use]
-    pub fn of_deployment(deployment: &Deployment) -> Option<Self> {
+    pub fn from_deployment(deployment: &Deployment) -> Option<Self> {
         let spec = deployment.spec.as_ref()?;
         let workload =
             Self::new(Kind::of::<Deployment>(), &deployment.metadata, spec.replicas, Some(&spec.template))?;
@@ -59,14 +59,14 @@ impl Workload {
 
     /// Of a StatefulSet.
     #[must_use]
-    pub fn of_stateful_set(set: &StatefulSet) -> Option<Self> {
+    pub fn from_stateful_set(set: &StatefulSet) -> Option<Self> {
         let spec = set.spec.as_ref()?;
         Self::new(Kind::of::<StatefulSet>(), &set.metadata, spec.replicas, Some(&spec.template))
     }
 
     /// Of a ReplicaSet that nobody manages: Deployments copy their annotations to theirs.
     #[must_use]
-    pub fn of_replica_set(set: &ReplicaSet) -> Option<Self> {
+    pub fn from_replica_set(set: &ReplicaSet) -> Option<Self> {
         let spec = set.spec.as_ref().filter(|_| object::controller_of(&set.metadata).is_none())?;
         let workload =
             Self::new(Kind::of::<ReplicaSet>(), &set.metadata, spec.replicas, spec.template.as_ref())?;
@@ -77,7 +77,7 @@ impl Workload {
 
     /// Of a ReplicationController.
     #[must_use]
-    pub fn of_replication_controller(controller: &ReplicationController) -> Option<Self> {
+    pub fn from_replication_controller(controller: &ReplicationController) -> Option<Self> {
         let (kind, spec) = (Kind::of::<ReplicationController>(), controller.spec.as_ref()?);
         let workload = Self::new(kind, &controller.metadata, spec.replicas, spec.template.as_ref())?;
         let mut conditions = controller.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -88,7 +88,7 @@ impl Workload {
     /// Of a custom resource with these `fields` beside its metadata. Its pods have the labels of
     /// `spec.template.metadata` and those that its selector demands.
     #[must_use]
-    pub fn of_custom(kind: &Kind, paths: &ScalePaths, meta: &ObjectMeta, fields: &Value) -> Option<Self> {
+    pub fn from_custom(kind: &Kind, paths: &ScalePaths, meta: &ObjectMeta, fields: &Value) -> Option<Self> {
         let mut workload = Self::new(kind.clone(), meta, None, None)?;
         let at = |path: &str| fields.pointer(&path.replace('.', "/"));
         let replicas = at(&paths.spec_replicas_path).and_then(Value::as_i64).unwrap_or(0);
@@ -96,11 +96,11 @@ impl Workload {
         let template = at(".spec.template.metadata.labels").and_then(Value::as_object).into_iter().flatten();
         let template = template.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)));
         let selector = paths.label_selector_path.as_deref().and_then(at).and_then(Value::as_str);
-        let demanded = selector.unwrap_or_default().split(',').filter_map(|term| term.split_once('='));
-        let demanded = demanded.filter(|(key, _)| !key.ends_with('!'));
-        let demanded = demanded.map(|(key, value)| (key.trim(), value.trim_start_matches('=').trim()));
+        let required = selector.unwrap_or_default().split(',').filter_map(|term| term.split_once('='));
+        let required = required.filter(|(key, _)| !key.ends_with('!'));
+        let required = required.map(|(key, value)| (key.trim(), value.trim_start_matches('=').trim()));
         workload.pod_labels =
-            template.chain(demanded).map(|(key, value)| (key.into(), value.into())).collect();
+            template.chain(required).map(|(key, value)| (key.into(), value.into())).collect();
         Some(workload)
     }
 

@@ -40,7 +40,8 @@ pub(super) fn pod(
     pod_spec.subdomain = spec.service_name.clone().filter(|name| !name.is_empty());
     let claims = claims(set, spec, ordinal);
     if !claims.is_empty() {
-        let mut volumes: Vec<Volume> = claims.iter().map(|(volume, claim)| mounted(volume, claim)).collect();
+        let mut volumes: Vec<Volume> =
+            claims.iter().map(|(volume, claim)| claim_volume(volume, claim)).collect();
         let given = pod_spec.volumes.take().unwrap_or_default();
         volumes.extend(given.into_iter().filter(|one| claims.iter().all(|(volume, _)| *volume != one.name)));
         pod_spec.volumes = Some(volumes);
@@ -68,7 +69,7 @@ pub(super) fn claims(
     templates.map(claim).collect()
 }
 
-fn mounted(volume: &str, claim: &PersistentVolumeClaim) -> Volume {
+fn claim_volume(volume: &str, claim: &PersistentVolumeClaim) -> Volume {
     Volume {
         name: volume.to_owned(),
         persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {

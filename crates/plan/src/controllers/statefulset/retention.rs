@@ -21,11 +21,11 @@ pub(super) fn update_claim_owners(
 ) {
     for pod in pods {
         let Some(ordinal) = identity::ordinal_of(set, pod) else { continue };
-        let wanted = owner(set, spec, pod, is_surplus(ordinal));
+        let desired = desired_owner(set, spec, pod, is_surplus(ordinal));
         for (_, claim) in identity::claims(set, spec, ordinal) {
             let stored = claims.get(object::name(&claim.metadata));
             if let Some(stored) = stored.filter(|stored| !object::is_deleting(&stored.metadata))
-                && let Some(write) = given(set, pod, stored, wanted.as_ref())
+                && let Some(write) = owner_update(set, pod, stored, desired.as_ref())
             {
                 plan.write(write);
             }
@@ -34,13 +34,18 @@ pub(super) fn update_claim_owners(
 }
 
 /// Whether a claim is about to go with a pod that has gone: a new pod must not have it.
-pub(super) fn is_going(claim: &PersistentVolumeClaim, pod_name: &str) -> bool {
+pub(super) fn is_stale(claim: &PersistentVolumeClaim, pod_name: &str) -> bool {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     object::is_deleting(&claim.metadata) || owners.any(|owner| is_pod(owner, pod_name))
 }
 
 /// What a pod's claims go with.
-fn owner(set: &StatefulSet, spec: &StatefulSetSpec, pod: &Pod, is_surplus: bool) -> Option<OwnerReference> {
+fn desired_owner(
+    set: &StatefulSet,
+    spec: &StatefulSetSpec,
+    pod: &Pod,
+    is_surplus: bool,
+) -> Option<OwnerReference> {
     let policy = spec.persistent_volume_claim_retention_policy.as_ref();
     let deletes = |when: Option<&String>| when.is_some_and(|what| what == "Delete");
     let when_scaled = deletes(policy.and_then(|policy| policy.when_scaled.as_ref()));
@@ -53,23 +58,23 @@ fn owner(set: &StatefulSet, spec: &StatefulSetSpec, pod: &Pod, is_surplus: bool)
 }
 
 /// The write that gives a claim its owner, if it has another.
-fn given(
+fn owner_update(
     set: &StatefulSet,
     pod: &Pod,
     claim: &PersistentVolumeClaim,
-    wanted: Option<&OwnerReference>,
+    desired: Option<&OwnerReference>,
 ) -> Option<Write> {
-    let known = claim.metadata.owner_references.clone().unwrap_or_default();
+    let existing = claim.metadata.owner_references.clone().unwrap_or_default();
     let is_ours = |owner: &OwnerReference| {
         owner.uid == object::uid(&set.metadata) || is_pod(owner, object::name(&pod.metadata))
     };
-    let mut owners: Vec<OwnerReference> = known.iter().filter(|owner| !is_ours(owner)).cloned().collect();
+    let mut owners: Vec<OwnerReference> = existing.iter().filter(|owner| !is_ours(owner)).cloned().collect();
     if owners.iter().any(|owner| owner.controller == Some(true)) {
         // Somebody else looks after it.
         return None;
     }
-    owners.extend(wanted.cloned());
-    if owners == known {
+    owners.extend(desired.cloned());
+    if owners == existing {
         return None;
     }
     let mut changed = claim.clone();

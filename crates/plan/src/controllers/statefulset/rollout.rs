@@ -29,7 +29,7 @@ impl Rollout<'_> {
         self.spec.replicas.unwrap_or(1).max(0)
     }
 
-    fn start(&self) -> i32 {
+    fn start_ordinal(&self) -> i32 {
         self.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0)
     }
 
@@ -39,25 +39,28 @@ impl Rollout<'_> {
 
     /// Whether a pod with this number is one too many.
     pub(super) fn is_surplus(&self, ordinal: i32) -> bool {
-        !(self.start()..self.start().saturating_add(self.size())).contains(&ordinal)
+        !(self.start_ordinal()..self.start_ordinal().saturating_add(self.size())).contains(&ordinal)
     }
 
     /// What is to be done now; nothing when the set rests or waits.
-    pub(super) fn work(&self, pods: &[&Pod], plan: &mut Plan) -> Vec<Write> {
-        let mut work = Vec::new();
-        if self.fill(pods, &mut work, plan) && self.shrink(pods, &mut work, plan) && work.is_empty() {
-            self.replace(pods, &mut work, plan);
+    pub(super) fn next_writes(&self, pods: &[&Pod], plan: &mut Plan) -> Vec<Write> {
+        let mut writes = Vec::new();
+        if self.ensure_replicas(pods, &mut writes, plan)
+            && self.scale_down(pods, &mut writes, plan)
+            && writes.is_empty()
+        {
+            self.rolling_update(pods, &mut writes, plan);
         }
-        work
+        writes
     }
 
     /// Makes the pods that are missing, and ends those that have failed or cannot start. Whether
     /// the next step may begin.
-    fn fill(&self, pods: &[&Pod], work: &mut Vec<Write>, plan: &mut Plan) -> bool {
+    fn ensure_replicas(&self, pods: &[&Pod], writes: &mut Vec<Write>, plan: &mut Plan) -> bool {
         for at in 0..self.size() {
-            let ordinal = self.start().saturating_add(at);
+            let ordinal = self.start_ordinal().saturating_add(at);
             let Some(pod) = find(self.set, pods, ordinal) else {
-                self.create(at, ordinal, work, plan);
+                self.create(at, ordinal, writes, plan);
                 if self.is_ordered() {
                     return false;
                 }
@@ -78,17 +81,18 @@ impl Rollout<'_> {
                 let set = object::name(&self.set.metadata);
                 let message = format!("StatefulSet {namespace}/{set} is recreating {word} Pod {name}");
                 plan.event(object::reference(self.set), Severity::Warning, reason, message);
-                work.push(self.delete(pod));
-            } else if self.is_ordered() && self.updates(at) && self.is_outdated(at, pod) && is_stuck(pod) {
+                writes.push(self.delete(pod));
+            } else if self.is_ordered() && self.is_updatable(at) && self.is_outdated(at, pod) && is_stuck(pod)
+            {
                 plan.note(Reason::ReplacesBrokenPod(name.to_string()));
-                work.push(self.delete(pod));
+                writes.push(self.delete(pod));
             } else if self.is_available(pod, plan) {
                 continue;
             } else {
                 plan.note(Reason::WaitsForAvailable(name.to_string()));
                 if object::phase(pod) == "Pending" {
                     // It may wait for a claim that somebody deleted.
-                    work.extend(self.missing_claims(ordinal, plan).unwrap_or_default());
+                    writes.extend(self.missing_claims(ordinal, plan).unwrap_or_default());
                 }
             }
             if self.is_ordered() {
@@ -99,7 +103,7 @@ impl Rollout<'_> {
     }
 
     /// Ends the pods that are too many, the last first. Whether the next step may begin.
-    fn shrink(&self, pods: &[&Pod], work: &mut Vec<Write>, plan: &mut Plan) -> bool {
+    fn scale_down(&self, pods: &[&Pod], writes: &mut Vec<Write>, plan: &mut Plan) -> bool {
         let mut surplus: Vec<(i32, &Pod)> = pods
             .iter()
             .filter_map(|pod| Some((identity::ordinal_of(self.set, pod)?, *pod)))
@@ -108,8 +112,8 @@ impl Rollout<'_> {
             })
             .collect();
         surplus.sort_by_key(|(ordinal, _)| std::cmp::Reverse(*ordinal));
-        let ill = surplus.iter().filter(|(_, pod)| !self.is_available(pod, plan));
-        let first_ill = ill.map(|(ordinal, _)| *ordinal).min();
+        let unhealthy = surplus.iter().filter(|(_, pod)| !self.is_available(pod, plan));
+        let first_unhealthy = unhealthy.map(|(ordinal, _)| *ordinal).min();
         for (ordinal, pod) in surplus {
             if object::is_deleting(&pod.metadata) {
                 if self.is_ordered() {
@@ -118,11 +122,11 @@ impl Rollout<'_> {
                 continue;
             }
             // Where another one before it is ill too, that one has to recover first.
-            if self.is_ordered() && !self.is_available(pod, plan) && first_ill != Some(ordinal) {
+            if self.is_ordered() && !self.is_available(pod, plan) && first_unhealthy != Some(ordinal) {
                 plan.note(Reason::WaitsForPodsBefore(object::name(&pod.metadata).to_owned()));
                 return false;
             }
-            work.push(self.delete(pod));
+            writes.push(self.delete(pod));
             if self.is_ordered() {
                 return false;
             }
@@ -132,40 +136,40 @@ impl Rollout<'_> {
 
     /// Ends pods of another revision, from the last one down to the partition: one at a time, or as many as
     /// `maxUnavailable` says.
-    fn replace(&self, pods: &[&Pod], work: &mut Vec<Write>, plan: &mut Plan) {
+    fn rolling_update(&self, pods: &[&Pod], writes: &mut Vec<Write>, plan: &mut Plan) {
         let rolling =
             self.spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
-        let most = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
-        let ordinal = |at: i32| self.start().saturating_add(at);
+        let max_unavailable = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
+        let ordinal = |at: i32| self.start_ordinal().saturating_add(at);
         let all = (0..self.size()).rev().filter_map(|at| Some((at, find(self.set, pods, ordinal(at))?)));
         let all: Vec<(i32, &Pod)> = all.filter(|(_, pod)| !is_pod_away(pod)).collect();
-        let Some(most) = most else { return self.replace_next(&all, work, plan) };
-        let most = object::scaled(most, self.size(), false).max(1);
-        let away = all.iter().filter(|(_, pod)| !self.is_available(pod, plan)).count();
-        let mut room = most.saturating_sub(i32::try_from(away).unwrap_or(i32::MAX));
+        let Some(max_unavailable) = max_unavailable else { return self.replace_next(&all, writes, plan) };
+        let max_unavailable = object::scaled(max_unavailable, self.size(), false).max(1);
+        let unavailable = all.iter().filter(|(_, pod)| !self.is_available(pod, plan)).count();
+        let mut budget = max_unavailable.saturating_sub(i32::try_from(unavailable).unwrap_or(i32::MAX));
         for (at, pod) in all {
-            if !self.updates(at) || !self.is_outdated(at, pod) || object::is_deleting(&pod.metadata) {
+            if !self.is_updatable(at) || !self.is_outdated(at, pod) || object::is_deleting(&pod.metadata) {
                 continue;
             }
             // One that is away already takes nothing away from anybody.
             if self.is_available(pod, plan) {
-                if room <= 0 {
+                if budget <= 0 {
                     continue;
                 }
-                room -= 1;
+                budget -= 1;
             }
             plan.note(Reason::UpdatesPod(object::name(&pod.metadata).to_owned()));
-            work.push(self.delete(pod));
+            writes.push(self.delete(pod));
         }
     }
 
     /// Ends the last outdated pod, whatever its state, once all after it are available.
-    fn replace_next(&self, all: &[(i32, &Pod)], work: &mut Vec<Write>, plan: &mut Plan) {
-        for (at, pod) in all.iter().filter(|(at, _)| self.updates(*at)) {
+    fn replace_next(&self, all: &[(i32, &Pod)], writes: &mut Vec<Write>, plan: &mut Plan) {
+        for (at, pod) in all.iter().filter(|(at, _)| self.is_updatable(*at)) {
             let name = object::name(&pod.metadata);
             if self.is_outdated(*at, pod) && !object::is_deleting(&pod.metadata) {
                 plan.note(Reason::UpdatesPod(name.to_string()));
-                return work.push(self.delete(pod));
+                return writes.push(self.delete(pod));
             }
             if !self.is_available(pod, plan) {
                 return plan.note(Reason::WaitsWithUpdate(name.to_string()));
@@ -175,7 +179,7 @@ impl Rollout<'_> {
 
     /// Whether this pod is replaced when there is a new template: never with `OnDelete`, and not below the
     /// partition.
-    fn updates(&self, at: i32) -> bool {
+    fn is_updatable(&self, at: i32) -> bool {
         let strategy = self.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
         strategy != Some("OnDelete") && at >= self.partition()
     }
@@ -210,16 +214,16 @@ impl Rollout<'_> {
     }
 
     /// The writes that make a pod, its claims first.
-    fn create(&self, at: i32, ordinal: i32, work: &mut Vec<Write>, plan: &mut Plan) {
+    fn create(&self, at: i32, ordinal: i32, writes: &mut Vec<Write>, plan: &mut Plan) {
         let Some(mut missing) = self.missing_claims(ordinal, plan) else { return };
-        work.append(&mut missing);
+        writes.append(&mut missing);
         let revision = self.revision(at);
         let template = history::template_of(revision).unwrap_or_else(|| self.spec.template.clone());
         let name = object::name(&revision.metadata);
         let pod = identity::pod(self.set, self.spec, &template, name, ordinal);
-        work.push(Write::create(&pod).with_events(OutcomeEvents {
+        writes.push(Write::create(&pod).with_events(OutcomeEvents {
             regarding: object::reference(self.set),
-            done: ("SuccessfulCreate", "created Pod "),
+            succeeded: ("SuccessfulCreate", "created Pod "),
             failed: ("FailedCreate", "error creating Pod: "),
         }));
     }
@@ -230,7 +234,7 @@ impl Rollout<'_> {
         let mut missing = Vec::new();
         for (_, claim) in identity::claims(self.set, self.spec, ordinal) {
             match self.claims.get(object::name(&claim.metadata)) {
-                Some(known) if retention::is_going(known, &pod_name) => {
+                Some(existing) if retention::is_stale(existing, &pod_name) => {
                     plan.note(Reason::WaitsForClaimOf(pod_name));
                     return None;
                 }
@@ -244,7 +248,7 @@ impl Rollout<'_> {
     fn delete(&self, pod: &Pod) -> Write {
         Write::delete(pod).with_events(OutcomeEvents {
             regarding: object::reference(self.set),
-            done: ("SuccessfulDelete", "deleted Pod "),
+            succeeded: ("SuccessfulDelete", "deleted Pod "),
             failed: ("FailedDelete", "error deleting Pod: "),
         })
     }

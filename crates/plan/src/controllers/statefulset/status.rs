@@ -9,7 +9,7 @@ use crate::action::Plan;
 use crate::object;
 
 /// The status that `pods` amount to.
-pub(super) fn of(
+pub(super) fn compute(
     rollout: &Rollout<'_>,
     pods: &[&Pod],
     collisions: i32,

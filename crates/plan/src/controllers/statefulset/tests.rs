@@ -13,14 +13,14 @@ use crate::controllers::history;
 use crate::controllers::testing::{MakePod, World, at, meta, selector, template};
 
 /// A set and its pods.
-struct Play {
+struct Fixture {
     set: StatefulSet,
     world: World,
     claims: Claims,
     now: i64,
 }
 
-impl Play {
+impl Fixture {
     fn new(replicas: i32, change: impl FnOnce(&mut StatefulSetSpec)) -> Self {
         let mut spec = StatefulSetSpec {
             replicas: Some(replicas),
@@ -31,7 +31,7 @@ impl Play {
         };
         change(&mut spec);
         let set = StatefulSet { metadata: meta("web"), spec: Some(spec), status: None };
-        Play { set, world: World::default(), claims: Claims::new(), now: 100 }
+        Fixture { set, world: World::default(), claims: Claims::new(), now: 100 }
     }
 
     /// One plan, carried out.
@@ -42,24 +42,24 @@ impl Play {
             revisions: World::shared(&self.world.revisions),
             claims: self.claims.clone(),
         };
-        let told = self.world.apply(&plan(&snapshot, at(self.now)));
+        let summary = self.world.apply(&plan(&snapshot, at(self.now)));
         if let Some(status) = self.world.status.take() {
             self.set.status = Some(serde_json::from_value(status).unwrap());
         }
-        told
+        summary
     }
 
     /// Rounds until nothing is written, with every pod getting ready between them.
     fn settle(&mut self) -> Vec<String> {
-        let mut told = Vec::new();
+        let mut summary = Vec::new();
         loop {
             self.world.ready(0);
             let status = self.set.status.clone();
             let more = self.step();
             if more.is_empty() && self.set.status == status {
-                return told;
+                return summary;
             }
-            told.extend(more);
+            summary.extend(more);
         }
     }
 
@@ -97,81 +97,81 @@ fn rolling(partition: i32, max_unavailable: Option<i32>) -> StatefulSetUpdateStr
 
 #[test]
 fn ordered_pods_come_one_by_one_and_go_from_the_end() {
-    let mut play = Play::new(3, |_| {});
-    assert_eq!(play.step(), ["create web-0"]);
-    assert!(play.step().is_empty(), "web-0 is not ready yet");
-    play.world.ready(0);
-    assert_eq!(play.step(), ["create web-1"]);
-    assert_eq!(play.settle(), ["create web-2"]);
-    let status = play.status();
+    let mut fixture = Fixture::new(3, |_| {});
+    assert_eq!(fixture.step(), ["create web-0"]);
+    assert!(fixture.step().is_empty(), "web-0 is not ready yet");
+    fixture.world.ready(0);
+    assert_eq!(fixture.step(), ["create web-1"]);
+    assert_eq!(fixture.settle(), ["create web-2"]);
+    let status = fixture.status();
     assert_eq!((status.replicas, status.ready_replicas, status.updated_replicas), (3, Some(3), Some(3)));
     assert_eq!(status.current_revision, status.update_revision);
-    play.spec().replicas = Some(1);
-    assert_eq!(play.step(), ["delete web-2"]);
-    assert_eq!(play.settle(), ["delete web-1"]);
+    fixture.spec().replicas = Some(1);
+    assert_eq!(fixture.step(), ["delete web-2"]);
+    assert_eq!(fixture.settle(), ["delete web-1"]);
 }
 
 #[test]
 fn parallel_pods_do_not_wait_for_each_other() {
-    let mut play = Play::new(3, |spec| spec.pod_management_policy = Some("Parallel".into()));
-    assert_eq!(play.step(), ["create web-0", "create web-1", "create web-2"]);
-    play.spec().replicas = Some(1);
-    assert_eq!(play.step(), ["delete web-2", "delete web-1"]);
+    let mut fixture = Fixture::new(3, |spec| spec.pod_management_policy = Some("Parallel".into()));
+    assert_eq!(fixture.step(), ["create web-0", "create web-1", "create web-2"]);
+    fixture.spec().replicas = Some(1);
+    assert_eq!(fixture.step(), ["delete web-2", "delete web-1"]);
 }
 
 #[test]
 fn pods_know_who_they_are() {
     let claim = PersistentVolumeClaim { metadata: meta("data"), ..PersistentVolumeClaim::default() };
-    let mut play = Play::new(1, |spec| {
+    let mut fixture = Fixture::new(1, |spec| {
         spec.ordinals = Some(StatefulSetOrdinals { start: Some(5) });
         spec.volume_claim_templates = Some(vec![claim]);
     });
-    assert_eq!(play.step(), ["create PersistentVolumeClaim data-web-5", "create web-5"]);
-    let pod = &play.world.pods[0];
+    assert_eq!(fixture.step(), ["create PersistentVolumeClaim data-web-5", "create web-5"]);
+    let pod = &fixture.world.pods[0];
     let spec = pod.spec.as_ref().unwrap();
     assert_eq!((spec.hostname.as_deref(), spec.subdomain.as_deref()), (Some("web-5"), Some("peers")));
     let labels = pod.metadata.labels.as_ref().unwrap();
     assert_eq!(labels["statefulset.kubernetes.io/pod-name"], "web-5");
     assert_eq!(labels["apps.kubernetes.io/pod-index"], "5");
-    assert_eq!(Some(&labels[REVISION_LABEL]), play.status().update_revision.as_ref());
+    assert_eq!(Some(&labels[REVISION_LABEL]), fixture.status().update_revision.as_ref());
     let volume = &spec.volumes.as_ref().unwrap()[0];
     assert_eq!(volume.persistent_volume_claim.as_ref().unwrap().claim_name, "data-web-5");
 }
 
 #[test]
 fn a_new_template_goes_from_the_last_pod_to_the_first() {
-    let mut play = Play::new(3, |_| {});
-    play.settle();
-    play.image("v2");
-    assert_eq!(play.step(), ["delete web-2"]);
-    let status = play.status();
+    let mut fixture = Fixture::new(3, |_| {});
+    fixture.settle();
+    fixture.image("v2");
+    assert_eq!(fixture.step(), ["delete web-2"]);
+    let status = fixture.status();
     assert_eq!(status.observed_generation, Some(2));
     assert_ne!(status.current_revision, status.update_revision);
-    assert_eq!(play.step(), ["create web-2"]);
-    assert!(play.step().is_empty(), "one at a time");
-    assert_eq!(play.settle(), ["delete web-1", "create web-1", "delete web-0", "create web-0"]);
-    assert_eq!(play.images(), ["v2", "v2", "v2"]);
-    let status = play.status();
+    assert_eq!(fixture.step(), ["create web-2"]);
+    assert!(fixture.step().is_empty(), "one at a time");
+    assert_eq!(fixture.settle(), ["delete web-1", "create web-1", "delete web-0", "create web-0"]);
+    assert_eq!(fixture.images(), ["v2", "v2", "v2"]);
+    let status = fixture.status();
     assert_eq!(status.current_revision, status.update_revision);
-    assert_eq!(play.world.revisions.len(), 2);
+    assert_eq!(fixture.world.revisions.len(), 2);
 }
 
 #[test]
 fn a_partition_keeps_the_first_pods_at_their_revision() {
-    let mut play = Play::new(3, |spec| spec.update_strategy = Some(rolling(2, None)));
-    play.settle();
-    play.image("v2");
-    assert_eq!(play.settle(), ["delete web-2", "create web-2"]);
-    assert_eq!(play.images(), ["v1", "v1", "v2"]);
-    assert_eq!(play.status().updated_replicas, Some(1));
+    let mut fixture = Fixture::new(3, |spec| spec.update_strategy = Some(rolling(2, None)));
+    fixture.settle();
+    fixture.image("v2");
+    assert_eq!(fixture.settle(), ["delete web-2", "create web-2"]);
+    assert_eq!(fixture.images(), ["v1", "v1", "v2"]);
+    assert_eq!(fixture.status().updated_replicas, Some(1));
     // One below it that is lost comes back as it was.
-    play.world.pods.retain(|pod| pod.metadata.name.as_deref() != Some("web-0"));
-    play.settle();
-    assert_eq!(play.images(), ["v1", "v1", "v2"]);
-    play.spec().update_strategy = Some(rolling(0, Some(2)));
-    assert_eq!(play.step(), ["delete web-1", "delete web-0"]);
-    play.settle();
-    assert_eq!(play.images(), ["v2", "v2", "v2"]);
+    fixture.world.pods.retain(|pod| pod.metadata.name.as_deref() != Some("web-0"));
+    fixture.settle();
+    assert_eq!(fixture.images(), ["v1", "v1", "v2"]);
+    fixture.spec().update_strategy = Some(rolling(0, Some(2)));
+    assert_eq!(fixture.step(), ["delete web-1", "delete web-0"]);
+    fixture.settle();
+    assert_eq!(fixture.images(), ["v2", "v2", "v2"]);
 }
 
 fn on_delete() -> StatefulSetUpdateStrategy {
@@ -179,8 +179,8 @@ fn on_delete() -> StatefulSetUpdateStrategy {
 }
 
 /// A pod in crash back-off.
-fn crash(play: &mut Play, name: &str) {
-    let pod = play.world.pod(name);
+fn crash(fixture: &mut Fixture, name: &str) {
+    let pod = fixture.world.pod(name);
     let state = json!({ "waiting": { "reason": "CrashLoopBackOff" } });
     pod.status = serde_json::from_value(json!({
         "phase": "Running",
@@ -203,99 +203,99 @@ fn a_stuck_pod_is_replaced_only_where_the_update_reaches_it() {
     ];
     for (policy, strategy, stuck, expected) in rows {
         let what = format!("{policy} {strategy:?}");
-        let mut play = Play::new(3, |spec| {
+        let mut fixture = Fixture::new(3, |spec| {
             spec.pod_management_policy = Some(policy.into());
             spec.update_strategy = Some(strategy);
         });
-        play.settle();
-        crash(&mut play, stuck);
-        assert!(play.step().is_empty(), "{what}: nothing is new");
-        play.image("v2");
-        assert_eq!(play.step(), expected, "{what}");
+        fixture.settle();
+        crash(&mut fixture, stuck);
+        assert!(fixture.step().is_empty(), "{what}: nothing is new");
+        fixture.image("v2");
+        assert_eq!(fixture.step(), expected, "{what}");
     }
 }
 
 #[test]
 fn parallel_updates_wait_for_the_pods_that_they_made() {
-    let mut play = Play::new(3, |spec| {
+    let mut fixture = Fixture::new(3, |spec| {
         spec.pod_management_policy = Some("Parallel".into());
         spec.min_ready_seconds = Some(10);
     });
-    play.settle();
-    play.image("v2");
-    assert_eq!(play.step(), ["delete web-2"]);
-    assert_eq!(play.step(), ["create web-2"]);
-    crash(&mut play, "web-0");
-    assert!(play.step().is_empty(), "web-2 is not ready, so web-0 waits though it is stuck");
-    play.world.pod("web-0").status = None;
-    play.world.ready(95);
-    assert!(play.step().is_empty(), "web-2 is ready, but not long enough");
-    play.now = 105;
-    assert_eq!(play.step(), ["delete web-1"]);
+    fixture.settle();
+    fixture.image("v2");
+    assert_eq!(fixture.step(), ["delete web-2"]);
+    assert_eq!(fixture.step(), ["create web-2"]);
+    crash(&mut fixture, "web-0");
+    assert!(fixture.step().is_empty(), "web-2 is not ready, so web-0 waits though it is stuck");
+    fixture.world.pod("web-0").status = None;
+    fixture.world.ready(95);
+    assert!(fixture.step().is_empty(), "web-2 is ready, but not long enough");
+    fixture.now = 105;
+    assert_eq!(fixture.step(), ["delete web-1"]);
 }
 
 #[test]
 fn a_pending_pod_gets_back_a_claim_that_was_deleted() {
     let claim = PersistentVolumeClaim { metadata: meta("data"), ..PersistentVolumeClaim::default() };
-    let mut play = Play::new(1, |spec| spec.volume_claim_templates = Some(vec![claim]));
-    assert_eq!(play.step(), ["create PersistentVolumeClaim data-web-0", "create web-0"]);
-    assert_eq!(play.step(), ["create PersistentVolumeClaim data-web-0"]);
+    let mut fixture = Fixture::new(1, |spec| spec.volume_claim_templates = Some(vec![claim]));
+    assert_eq!(fixture.step(), ["create PersistentVolumeClaim data-web-0", "create web-0"]);
+    assert_eq!(fixture.step(), ["create PersistentVolumeClaim data-web-0"]);
 }
 
 #[test]
 fn on_delete_leaves_it_to_the_user() {
-    let mut play = Play::new(2, |spec| spec.update_strategy = Some(on_delete()));
-    play.settle();
-    play.image("v2");
-    assert!(play.settle().is_empty());
-    play.world.pods.retain(|pod| pod.metadata.name.as_deref() != Some("web-0"));
-    assert_eq!(play.settle(), ["create web-0"]);
-    assert_eq!(play.images(), ["v2", "v1"]);
+    let mut fixture = Fixture::new(2, |spec| spec.update_strategy = Some(on_delete()));
+    fixture.settle();
+    fixture.image("v2");
+    assert!(fixture.settle().is_empty());
+    fixture.world.pods.retain(|pod| pod.metadata.name.as_deref() != Some("web-0"));
+    assert_eq!(fixture.settle(), ["create web-0"]);
+    assert_eq!(fixture.images(), ["v2", "v1"]);
 }
 
 #[test]
 fn undoing_returns_to_the_old_revision_and_heals_a_broken_rollout() {
-    let mut play = Play::new(2, |_| {});
-    play.settle();
-    play.image("broken");
-    assert_eq!(play.step(), ["delete web-1"]);
-    assert_eq!(play.step(), ["create web-1"]);
-    assert!(play.step().is_empty(), "it never gets ready");
+    let mut fixture = Fixture::new(2, |_| {});
+    fixture.settle();
+    fixture.image("broken");
+    assert_eq!(fixture.step(), ["delete web-1"]);
+    assert_eq!(fixture.step(), ["create web-1"]);
+    assert!(fixture.step().is_empty(), "it never gets ready");
     // What `kubectl rollout undo` sends: the data of the revision before.
-    let first = play.world.revisions.iter().min_by_key(|one| one.revision).unwrap().clone();
+    let first = fixture.world.revisions.iter().min_by_key(|one| one.revision).unwrap().clone();
     assert_eq!(first.data.as_ref().unwrap().0["spec"]["template"]["$patch"], "replace");
-    play.spec().template = history::template_of(&first).unwrap();
-    assert_eq!(play.step(), ["delete web-1"]);
-    play.settle();
-    assert_eq!(play.images(), ["v1", "v1"]);
-    let numbers: Vec<i64> = play.world.revisions.iter().map(|one| one.revision).collect();
+    fixture.spec().template = history::template_of(&first).unwrap();
+    assert_eq!(fixture.step(), ["delete web-1"]);
+    fixture.settle();
+    assert_eq!(fixture.images(), ["v1", "v1"]);
+    let numbers: Vec<i64> = fixture.world.revisions.iter().map(|one| one.revision).collect();
     assert_eq!(numbers, [2, 3], "the old revision is the newest again");
 }
 
 #[test]
 fn failed_pods_are_made_again_and_old_revisions_forgotten() {
-    let mut play = Play::new(1, |spec| spec.revision_history_limit = Some(1));
-    play.settle();
-    let failed = MakePod::from(std::mem::take(play.world.pod("web-0"))).phase("Failed");
-    *play.world.pods.last_mut().unwrap() = Pod::clone(&failed.build());
-    assert_eq!(play.step(), ["delete web-0"]);
+    let mut fixture = Fixture::new(1, |spec| spec.revision_history_limit = Some(1));
+    fixture.settle();
+    let failed = MakePod::from(std::mem::take(fixture.world.pod("web-0"))).phase("Failed");
+    *fixture.world.pods.last_mut().unwrap() = Pod::clone(&failed.build());
+    assert_eq!(fixture.step(), ["delete web-0"]);
     for image in ["v2", "v3", "v4"] {
-        play.image(image);
-        play.settle();
+        fixture.image(image);
+        fixture.settle();
     }
-    let mut numbers: Vec<i64> = play.world.revisions.iter().map(|one| one.revision).collect();
+    let mut numbers: Vec<i64> = fixture.world.revisions.iter().map(|one| one.revision).collect();
     numbers.sort_unstable();
     assert_eq!(numbers, [3, 4]);
 }
 
 #[test]
 fn only_pods_with_its_names_are_its_own() {
-    let mut play = Play::new(1, |_| {});
+    let mut fixture = Fixture::new(1, |_| {});
     for name in ["web-x", "web-00", "other-0", "web-0-1"] {
-        play.world.pods.push(Pod::clone(&MakePod::new(name).ready(0).build()));
+        fixture.world.pods.push(Pod::clone(&MakePod::new(name).ready(0).build()));
     }
-    assert_eq!(play.step(), ["create web-0"]);
-    let mut adopting = Play::new(1, |_| {});
+    assert_eq!(fixture.step(), ["create web-0"]);
+    let mut adopting = Fixture::new(1, |_| {});
     adopting.world.pods.push(Pod::clone(&MakePod::new("web-0").ready(0).build()));
     assert_eq!(adopting.step(), ["patch Pod web-0", "delete web-0"], "it is of no revision");
 }
@@ -303,21 +303,21 @@ fn only_pods_with_its_names_are_its_own() {
 #[test]
 fn claims_go_with_what_the_policy_says() {
     let template = PersistentVolumeClaim { metadata: meta("data"), ..PersistentVolumeClaim::default() };
-    let mut play = Play::new(2, |spec| spec.volume_claim_templates = Some(vec![template]));
-    play.settle();
+    let mut fixture = Fixture::new(2, |spec| spec.volume_claim_templates = Some(vec![template]));
+    fixture.settle();
     for name in ["data-web-0", "data-web-1"] {
         let claim = PersistentVolumeClaim { metadata: meta(name), ..PersistentVolumeClaim::default() };
-        play.claims.insert(name.to_owned(), Arc::new(claim));
+        fixture.claims.insert(name.to_owned(), Arc::new(claim));
     }
-    assert!(play.step().is_empty(), "they stay unless somebody says otherwise");
-    let owners = |play: &Play| -> Vec<String> {
+    assert!(fixture.step().is_empty(), "they stay unless somebody says otherwise");
+    let owners = |fixture: &Fixture| -> Vec<String> {
         let snapshot = Snapshot {
-            set: Arc::new(play.set.clone()),
-            pods: World::shared(&play.world.pods),
-            revisions: World::shared(&play.world.revisions),
-            claims: play.claims.clone(),
+            set: Arc::new(fixture.set.clone()),
+            pods: World::shared(&fixture.world.pods),
+            revisions: World::shared(&fixture.world.revisions),
+            claims: fixture.claims.clone(),
         };
-        let plan = plan(&snapshot, at(play.now));
+        let plan = plan(&snapshot, at(fixture.now));
         let of_claims = plan.writes().filter(|write| write.kind().kind == "PersistentVolumeClaim");
         let owner = |write: &Write| match write {
             Write::Update { target, object, .. } => {
@@ -334,20 +334,20 @@ fn claims_go_with_what_the_policy_says() {
             when_scaled: Some(when_scaled.into()),
         })
     };
-    play.spec().persistent_volume_claim_retention_policy = policy("Delete", "Retain");
-    assert_eq!(owners(&play), ["data-web-0 StatefulSet web", "data-web-1 StatefulSet web"]);
-    play.spec().persistent_volume_claim_retention_policy = policy("Retain", "Delete");
-    assert!(owners(&play).is_empty());
-    play.spec().replicas = Some(1);
-    assert_eq!(owners(&play), ["data-web-1 Pod web-1"]);
+    fixture.spec().persistent_volume_claim_retention_policy = policy("Delete", "Retain");
+    assert_eq!(owners(&fixture), ["data-web-0 StatefulSet web", "data-web-1 StatefulSet web"]);
+    fixture.spec().persistent_volume_claim_retention_policy = policy("Retain", "Delete");
+    assert!(owners(&fixture).is_empty());
+    fixture.spec().replicas = Some(1);
+    assert_eq!(owners(&fixture), ["data-web-1 Pod web-1"]);
 
-    let pod = play.world.pod("web-1").clone();
-    let mut going = (*play.claims["data-web-1"]).clone();
+    let pod = fixture.world.pod("web-1").clone();
+    let mut going = (*fixture.claims["data-web-1"]).clone();
     going.metadata.owner_references = Some(vec![object::controller_reference(&pod)]);
-    play.claims.insert("data-web-1".into(), Arc::new(going));
-    assert_eq!(play.settle(), ["delete web-1"]);
-    play.spec().replicas = Some(2);
-    assert!(play.step().is_empty(), "the new web-1 waits for the old one's claim to be gone");
-    play.claims.remove("data-web-1");
-    assert_eq!(play.step(), ["create PersistentVolumeClaim data-web-1", "create web-1"]);
+    fixture.claims.insert("data-web-1".into(), Arc::new(going));
+    assert_eq!(fixture.settle(), ["delete web-1"]);
+    fixture.spec().replicas = Some(2);
+    assert!(fixture.step().is_empty(), "the new web-1 waits for the old one's claim to be gone");
+    fixture.claims.remove("data-web-1");
+    assert_eq!(fixture.step(), ["create PersistentVolumeClaim data-web-1", "create web-1"]);
 }

@@ -19,24 +19,24 @@ pub(super) struct Assignments<'a>(HashMap<(&'a str, &'a str), IpAddr>);
 
 impl<'a> Assignments<'a> {
     pub(super) fn new(objects: &'a Objects, lookup: &dyn Lookup) -> Self {
-        let (mut asking, mut named_by_any) = (Vec::new(), HashSet::new());
+        let (mut candidates, mut named_by_any) = (Vec::new(), HashSet::new());
         for (gateway, class) in objects.our_gateways() {
-            let named = named(gateway);
+            let named = requested_addresses(gateway);
             named_by_any.extend(named.iter().flatten().flatten().copied());
             let Ok(Some(range)) = range(class) else { continue };
             let is_named = |address: IpAddr| named.iter().flatten().any(|it| *it == Some(address));
             let kept = published(gateway).find(|it| range.contains(it) && !is_named(*it));
             // One that names what is no address gets none, but holds on to the one that it has.
             if named.map_or(kept.is_some(), |named| named.contains(&None)) {
-                asking.push((gateway, range, kept));
+                candidates.push((gateway, range, kept));
             }
         }
-        asking.sort_by_key(|(gateway, ..)| gateway.conflict_rank());
+        candidates.sort_by_key(|(gateway, ..)| gateway.conflict_rank());
         // A node's address is that of all Gateways without one of their own.
         let mut taken = HashSet::new();
         let mut take = |address: &IpAddr| taken.insert(*address) && !lookup.is_node_address(*address);
-        asking.iter_mut().for_each(|(.., kept)| *kept = kept.filter(&mut take));
-        let assigned = asking.into_iter().filter_map(|(gateway, range, kept)| {
+        candidates.iter_mut().for_each(|(.., kept)| *kept = kept.filter(&mut take));
+        let assigned = candidates.into_iter().filter_map(|(gateway, range, kept)| {
             let address =
                 kept.or_else(|| range.hosts().filter(|it| !named_by_any.contains(it)).find(&mut take))?;
             Some(((gateway.namespace(), gateway.name()), address))
@@ -50,7 +50,7 @@ impl<'a> Assignments<'a> {
         gateway: &Gateway,
         class: &GatewayClass,
     ) -> Result<Vec<Option<IpAddr>>, Fault> {
-        let named = named(gateway)?;
+        let named = requested_addresses(gateway)?;
         if range(class)?.is_none() {
             return Ok(named);
         }
@@ -71,7 +71,7 @@ pub(super) fn range(class: &GatewayClass) -> Result<Option<IpNet>, Fault> {
 }
 
 /// What a Gateway asks for; `None` leaves the choice to us.
-fn named(gateway: &Gateway) -> Result<Vec<Option<IpAddr>>, Fault> {
+fn requested_addresses(gateway: &Gateway) -> Result<Vec<Option<IpAddr>>, Fault> {
     let mut addresses = Vec::new();
     for address in &gateway.spec.addresses {
         match address.value.as_deref().map(str::parse).transpose() {

@@ -36,7 +36,7 @@ pub(super) struct ResolvedPolicy<'a> {
 /// How a policy fares at one Gateway.
 #[derive(Default)]
 pub(super) struct Ancestor {
-    pub(super) refusal: Option<Fault>,
+    pub(super) rejection: Option<Fault>,
     pub(super) unresolved: Option<Fault>,
 }
 
@@ -117,9 +117,9 @@ impl<'a> Policies<'a> {
             let settings = policy.resolve(parent.gateway, resolver);
             if first_for(section) != Some(position) {
                 policy
-                    .refuse(parent.gateway, Fault::new("Conflicted", "An older policy has the same target"));
+                    .reject(parent.gateway, Fault::new("Conflicted", "An older policy has the same target"));
             } else if section.is_some() && ports(service).all(|port| port.name.as_deref() != section) {
-                policy.refuse(
+                policy.reject(
                     parent.gateway,
                     Fault::new("TargetNotFound", "The Service has no port of that name"),
                 );
@@ -165,15 +165,15 @@ impl<'a> ResolvedPolicy<'a> {
             }
             None => Ok(Trust::Authorities(authorities)),
         };
-        let trust = trust.map_err(|fault| self.refuse(gateway, fault)).ok()?;
+        let trust = trust.map_err(|fault| self.reject(gateway, fault)).ok()?;
         let names =
             validation.subject_alt_names.iter().filter_map(|it| it.hostname.clone().or(it.uri.clone()));
         let server_name = validation.hostname.clone();
         Some(BackendTls { server_name, trust, subject_alt_names: names.collect(), client_certificate: None })
     }
 
-    fn refuse(&mut self, gateway: &'a Gateway, fault: Fault) {
-        self.ancestor(gateway).refusal.get_or_insert(fault);
+    fn reject(&mut self, gateway: &'a Gateway, fault: Fault) {
+        self.ancestor(gateway).rejection.get_or_insert(fault);
     }
 
     fn ancestor(&mut self, gateway: &'a Gateway) -> &mut Ancestor {

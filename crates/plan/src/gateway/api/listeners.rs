@@ -28,28 +28,28 @@ pub(super) struct ResolvedListener<'a> {
     /// The first of its references that leads nowhere.
     pub(super) unresolved: Option<Fault>,
     /// Why it is not served.
-    pub(super) refusal: Option<Fault>,
+    pub(super) rejection: Option<Fault>,
 }
 
 /// The listeners of all accepted parents, in the order of the parents.
 pub(super) fn collect<'a>(parents: &[Parent<'a>], resolver: &mut Resolver<'_>) -> Vec<ResolvedListener<'a>> {
     let mut listeners: Vec<ResolvedListener<'a>> = Vec::new();
-    for (index, parent) in parents.iter().enumerate().filter(|(_, parent)| parent.refusal.is_none()) {
+    for (index, parent) in parents.iter().enumerate().filter(|(_, parent)| parent.rejection.is_none()) {
         for spec in parent.listeners() {
             let mut listener = ResolvedListener::new(index, parent, spec, resolver);
             let mut served = listeners.iter().filter(|older| older.is_served() && older.parent != index);
             let conflict = served.find_map(|older| conflict(older, &listener, parents));
-            listener.refusal = conflict.or(listener.refusal);
+            listener.rejection = conflict.or(listener.rejection);
             listeners.push(listener);
         }
         let first = listeners.len() - parent.listeners().len();
-        refuse_mutual_conflicts(&mut listeners[first..], parents);
+        reject_mutual_conflicts(&mut listeners[first..], parents);
     }
     listeners
 }
 
 /// Among the listeners of one object none is older, and the specification forbids picking a winner.
-fn refuse_mutual_conflicts(listeners: &mut [ResolvedListener<'_>], parents: &[Parent<'_>]) {
+fn reject_mutual_conflicts(listeners: &mut [ResolvedListener<'_>], parents: &[Parent<'_>]) {
     let conflict_of = |listener: &ResolvedListener<'_>| {
         let mut others =
             listeners.iter().filter(|other| other.is_served() && !std::ptr::eq(*other, listener));
@@ -57,7 +57,7 @@ fn refuse_mutual_conflicts(listeners: &mut [ResolvedListener<'_>], parents: &[Pa
     };
     let conflicts: Vec<_> = listeners.iter().map(conflict_of).collect();
     for (listener, conflict) in listeners.iter_mut().zip(conflicts) {
-        listener.refusal = conflict.or(listener.refusal.take());
+        listener.rejection = conflict.or(listener.rejection.take());
     }
 }
 
@@ -79,8 +79,10 @@ fn conflict(
         return Some(Fault::new("ProtocolConflict", message));
     }
     // One that has a fault of its own reports that.
-    let can_merge =
-        || !a.shares_gateway_with(b) && (!listener.is_served() || served.admits() == listener.admits());
+    let can_merge = || {
+        !a.shares_gateway_with(b)
+            && (!listener.is_served() || served.client_validation() == listener.client_validation())
+    };
     let message = || format!("Another listener has this host name at port {port}");
     (is_same_host && !can_merge()).then(|| Fault::new("HostnameConflict", message()))
 }
@@ -88,8 +90,15 @@ fn conflict(
 impl<'a> ResolvedListener<'a> {
     fn new(index: usize, parent: &Parent<'_>, spec: &'a ListenerSpec, resolver: &mut Resolver<'_>) -> Self {
         let host = hosts::parse(spec.hostname.as_deref());
-        let mut listener =
-            Self { parent: index, spec, host, kinds: Vec::new(), tls: None, unresolved: None, refusal: None };
+        let mut listener = Self {
+            parent: index,
+            spec,
+            host,
+            kinds: Vec::new(),
+            tls: None,
+            unresolved: None,
+            rejection: None,
+        };
         match spec.protocol.as_str() {
             "HTTP" => listener.choose_kinds(&["HTTPRoute", "GRPCRoute"]),
             "HTTPS" => {
@@ -104,26 +113,26 @@ impl<'a> ResolvedListener<'a> {
             }
             other => {
                 let message = format!("The protocol must be HTTP, HTTPS or TLS, not {other}");
-                listener.refusal = Some(Fault::new("UnsupportedProtocol", message));
+                listener.rejection = Some(Fault::new("UnsupportedProtocol", message));
             }
         }
         listener
     }
 
     pub(super) fn is_served(&self) -> bool {
-        self.refusal.is_none()
+        self.rejection.is_none()
     }
 
     /// Which clients pass its handshake.
-    fn admits(&self) -> Option<(&[Reference], bool)> {
+    fn client_validation(&self) -> Option<(&[Reference], bool)> {
         self.tls.as_ref().map(|tls| (tls.client_authorities.as_slice(), tls.allows_unverified_clients))
     }
 
     fn choose_kinds(&mut self, supported: &[&'static str]) {
-        let asked = &self.spec.allowed_routes.kinds;
-        let is_allowed = |kind: &&str| asked.is_empty() || asked.iter().any(|it| it.is(GROUP, kind));
+        let requested = &self.spec.allowed_routes.kinds;
+        let is_allowed = |kind: &&str| requested.is_empty() || requested.iter().any(|it| it.is(GROUP, kind));
         self.kinds = supported.iter().copied().filter(is_allowed).collect();
-        if let Some(other) = asked.iter().find(|it| !supported.iter().any(|kind| it.is(GROUP, kind))) {
+        if let Some(other) = requested.iter().find(|it| !supported.iter().any(|kind| it.is(GROUP, kind))) {
             let message = format!("A listener of protocol {} takes no {}", self.spec.protocol, other.kind);
             self.unresolved = Some(Fault::new("InvalidRouteKinds", message));
         }
@@ -135,7 +144,7 @@ impl<'a> ResolvedListener<'a> {
         if certificates.is_empty() {
             let fault = Fault::new(CERTIFICATE.invalid, "The listener has no valid certificate");
             self.unresolved.get_or_insert(fault.clone());
-            self.refusal = Some(Fault { reason: "Invalid", ..fault });
+            self.rejection = Some(Fault { reason: "Invalid", ..fault });
         }
         let mut tls = ServerTls { certificates, ..ServerTls::default() };
         let frontend = &parent.gateway.spec.tls.frontend;
@@ -148,7 +157,7 @@ impl<'a> ResolvedListener<'a> {
             tls.allows_unverified_clients = validation.mode == "AllowInsecureFallback";
             if tls.client_authorities.is_empty() {
                 let message = "There is no valid authority to verify clients with";
-                self.refusal = Some(Fault::new("NoValidCACertificate", message));
+                self.rejection = Some(Fault::new("NoValidCACertificate", message));
             }
         }
         self.tls = Some(tls);

@@ -20,7 +20,7 @@ pub(super) struct Parent<'a> {
     /// `None` for the Gateway itself.
     pub(super) set: Option<&'a ListenerSet>,
     /// Why none of its listeners is looked at.
-    pub(super) refusal: Option<Fault>,
+    pub(super) rejection: Option<Fault>,
     /// Where the Gateway listens; `None` stands for the nodes' own addresses.
     pub(super) addresses: Vec<Option<IpAddr>>,
     /// That of its class.
@@ -28,7 +28,7 @@ pub(super) struct Parent<'a> {
     /// Whether its addresses or its range cannot be read, so that it keeps what it has got of the range.
     pub(super) keeps_published: bool,
     /// Whether it names a node's address, where it meets the Gateways that name none.
-    names_node: bool,
+    has_node_address: bool,
     /// What the Gateway presents to backends.
     pub(super) client_certificate: Result<Option<Reference>, Fault>,
 }
@@ -37,9 +37,11 @@ pub(super) struct Parent<'a> {
 pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> Vec<Parent<'a>> {
     let (assignments, mut parents) = (Assignments::new(objects, resolver.lookup), Vec::new());
     for (gateway, class) in objects.our_gateways() {
-        let parent = Parent::of_gateway(gateway, class, &assignments, resolver);
-        let sets =
-            objects.listener_sets.iter().filter(|set| parent.is_named(&set.spec.parent_ref, set.namespace()));
+        let parent = Parent::from_gateway(gateway, class, &assignments, resolver);
+        let sets = objects
+            .listener_sets
+            .iter()
+            .filter(|set| parent.matches_reference(&set.spec.parent_ref, set.namespace()));
         parents.extend(sets.map(|set| parent.with_set(set, resolver)));
         parents.push(parent);
     }
@@ -51,14 +53,14 @@ pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> 
 }
 
 /// Why a class of ours is not accepted.
-pub(super) fn class_refusal(class: &GatewayClass) -> Option<Fault> {
+pub(super) fn class_rejection(class: &GatewayClass) -> Option<Fault> {
     let message = "Coracle's gateway takes no parameters: remove the parametersRef of the GatewayClass";
     let parameters = class.spec.parameters_ref.as_ref().map(|_| Fault::new("InvalidParameters", message));
     parameters.or_else(|| addresses::range(class).err())
 }
 
 impl<'a> Parent<'a> {
-    fn of_gateway(
+    fn from_gateway(
         gateway: &'a Gateway,
         class: &GatewayClass,
         assignments: &Assignments<'_>,
@@ -75,8 +77,12 @@ impl<'a> Parent<'a> {
         Self {
             gateway,
             set: None,
-            refusal: class_refusal(class).or(parameters).or_else(|| addresses.clone().err()),
-            names_node: addresses.iter().flatten().flatten().any(|it| resolver.lookup.is_node_address(*it)),
+            rejection: class_rejection(class).or(parameters).or_else(|| addresses.clone().err()),
+            has_node_address: addresses
+                .iter()
+                .flatten()
+                .flatten()
+                .any(|it| resolver.lookup.is_node_address(*it)),
             keeps_published: addresses.is_err() && !matches!(range, Ok(None)),
             addresses: addresses.unwrap_or_default(),
             range: range.ok().flatten(),
@@ -86,12 +92,12 @@ impl<'a> Parent<'a> {
 
     fn with_set(&self, set: &'a ListenerSet, resolver: &Resolver<'_>) -> Self {
         let allowed = &self.gateway.spec.allowed_listeners.namespaces;
-        let refusal = if resolver.allows(allowed, self.gateway.namespace(), set.namespace()) {
-            self.refusal.as_ref().map(|_| Fault::new("ParentNotAccepted", "The Gateway is not accepted"))
+        let rejection = if resolver.allows(allowed, self.gateway.namespace(), set.namespace()) {
+            self.rejection.as_ref().map(|_| Fault::new("ParentNotAccepted", "The Gateway is not accepted"))
         } else {
             Some(Fault::new("NotAllowed", "The Gateway's allowedListeners do not include this namespace"))
         };
-        Self { set: Some(set), refusal, ..self.clone() }
+        Self { set: Some(set), rejection, ..self.clone() }
     }
 
     pub(super) fn referrer(&self) -> Referrer<'a> {
@@ -106,14 +112,14 @@ impl<'a> Parent<'a> {
     }
 
     /// Whether a reference of an object in the namespace `local` names this parent.
-    pub(super) fn is_named(&self, reference: &ObjectRef, local: &str) -> bool {
+    pub(super) fn matches_reference(&self, reference: &ObjectRef, local: &str) -> bool {
         let Referrer { kind, namespace } = self.referrer();
         let name = self.set.map_or(self.gateway.name(), |set| set.name());
         reference.name == name && reference.is(GROUP, kind) && reference.namespace_or(local) == namespace
     }
 
     pub(super) fn shares_address_with(&self, other: &Self) -> bool {
-        let meets = |a: &Self, b: &Self| a.names_node && b.addresses.contains(&None);
+        let meets = |a: &Self, b: &Self| a.has_node_address && b.addresses.contains(&None);
         meets(self, other)
             || meets(other, self)
             || self.addresses.iter().any(|it| other.addresses.contains(it))

@@ -80,11 +80,11 @@ impl<'a> ResolvedRoute<'a> {
         resolver: &mut Resolver<'_>,
     ) {
         for reference in &self.object.spec.parent_refs {
-            let is_named = |parent: &Parent<'_>| parent.is_named(reference, self.object.namespace());
+            let is_named = |parent: &Parent<'_>| parent.matches_reference(reference, self.object.namespace());
             let Some(index) = parents.iter().position(is_named) else { continue };
             let parent = &parents[index];
             let own = listeners.iter().enumerate().filter(|(_, listener)| listener.parent == index);
-            let mut chosen = self.choose(own.collect(), reference, parent, resolver);
+            let mut chosen = self.select_listeners(own.collect(), reference, parent, resolver);
             // A route that is not attached gives no policy an ancestor, and has no certificate copied.
             let policies = Some(&mut *policies).filter(|_| chosen.is_ok() && self.source.kind != "TLSRoute");
             let translator =
@@ -98,7 +98,7 @@ impl<'a> ResolvedRoute<'a> {
     }
 
     /// Narrows a parent's listeners down. The step that leaves none gives the reason.
-    fn choose(
+    fn select_listeners(
         &self,
         mut listeners: Vec<(usize, &ResolvedListener<'_>)>,
         reference: &ObjectRef,
@@ -154,8 +154,8 @@ impl RuleTranslator<'_, '_, '_> {
     }
 
     fn add(&mut self, spec: &RuleSpec) -> Result<(), Fault> {
-        let everything = [MatchSpec::default()];
-        let matches = if spec.matches.is_empty() { &everything } else { spec.matches.as_slice() };
+        let match_all = [MatchSpec::default()];
+        let matches = if spec.matches.is_empty() { &match_all } else { spec.matches.as_slice() };
         let matches: Vec<_> = matches.iter().map(matches::translate).collect::<Result<_, _>>()?;
         let mut rule = Rule {
             source: self.source.clone(),

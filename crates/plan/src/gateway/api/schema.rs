@@ -33,7 +33,7 @@ pub(super) fn parse(text: &str, name: &str) -> Value {
             lines.push(line.trim_start());
         }
     }
-    of_type(name, &types)
+    type_schema(name, &types)
 }
 
 fn expand(text: &str) -> String {
@@ -57,7 +57,10 @@ fn extend(extended: &mut Value, line: &str, types: &Types) {
     match name {
         "?" => {
             let (rule, message) = rest.split_once(" => ").unwrap_or_default();
-            add(&mut extended["x-kubernetes-validations"], json!({ "rule": rule, "message": message }));
+            push_unique(
+                &mut extended["x-kubernetes-validations"],
+                json!({ "rule": rule, "message": message }),
+            );
         }
         "+" => {
             for (keyword, value) in serde_json::from_str::<Map<_, _>>(rest).unwrap_or_default() {
@@ -66,7 +69,7 @@ fn extend(extended: &mut Value, line: &str, types: &Types) {
         }
         _ => {
             if let Some(required) = name.strip_suffix('!') {
-                add(&mut extended["required"], required.into());
+                push_unique(&mut extended["required"], required.into());
             }
             extended["properties"][name.trim_end_matches('!')] = schema(rest, types);
         }
@@ -74,7 +77,7 @@ fn extend(extended: &mut Value, line: &str, types: &Types) {
 }
 
 /// Adds to a list, which is made if there is none, what it does not have yet.
-fn add(list: &mut Value, item: Value) {
+fn push_unique(list: &mut Value, item: Value) {
     match list {
         Value::Array(items) if items.contains(&item) => {}
         Value::Array(items) => items.push(item),
@@ -87,8 +90,8 @@ fn schema(text: &str, types: &Types) -> Value {
     let (text, description) = text.split_once(" # ").unwrap_or((text, ""));
     let (text, default) = text.split_once(" = ").unwrap_or((text, ""));
     let mut words = text.split(' ');
-    let mut schema = of_type(words.next().unwrap_or_default(), types);
-    words.for_each(|word| narrow(&mut schema, word));
+    let mut schema = type_schema(words.next().unwrap_or_default(), types);
+    words.for_each(|word| apply_constraint(&mut schema, word));
     if !default.is_empty() {
         schema["default"] = serde_json::from_str(default).unwrap_or_default();
     }
@@ -98,8 +101,8 @@ fn schema(text: &str, types: &Types) -> Value {
     schema
 }
 
-fn of_type(name: &str, types: &Types) -> Value {
-    let inner = || of_type(name.trim_matches(['[', ']', '{', '}']), types);
+fn type_schema(name: &str, types: &Types) -> Value {
+    let inner = || type_schema(name.trim_matches(['[', ']', '{', '}']), types);
     match name {
         "string" | "boolean" | "integer" | "object" => json!({ "type": name }),
         "int32" | "int64" => json!({ "type": "integer", "format": name }),
@@ -115,7 +118,7 @@ fn of_type(name: &str, types: &Types) -> Value {
     }
 }
 
-fn narrow(schema: &mut Value, word: &str) {
+fn apply_constraint(schema: &mut Value, word: &str) {
     if let Some(pattern) = word.strip_prefix('~') {
         schema["pattern"] = pattern.into();
     } else if let Some(format) = word.strip_prefix("format:") {
@@ -125,14 +128,14 @@ fn narrow(schema: &mut Value, word: &str) {
         schema["x-kubernetes-list-map-keys"] = json!([key]);
     } else if word == "set" {
         schema["x-kubernetes-list-type"] = "set".into();
-    } else if let Some((least, most)) = word.split_once("..") {
+    } else if let Some((min, max)) = word.split_once("..") {
         let keywords = match schema["type"].as_str() {
             Some("string") => ["minLength", "maxLength"],
             Some("array") => ["minItems", "maxItems"],
             Some("object") => ["minProperties", "maxProperties"],
             _ => ["minimum", "maximum"],
         };
-        for (keyword, bound) in keywords.into_iter().zip([least, most]) {
+        for (keyword, bound) in keywords.into_iter().zip([min, max]) {
             if let Ok(bound) = bound.parse::<u32>() {
                 schema[keyword] = bound.into();
             }

@@ -113,7 +113,7 @@ impl World {
     /// The statuses that are written, by the names of their objects.
     fn writes(&self, at_s: i64) -> BTreeMap<String, Value> {
         let node = GatewayNode { address: NODE, ports: OpenPorts::parse("80=8080,443=443,22=") };
-        let patches = status::of_objects(&translate(&self.objects()), &[node]);
+        let patches = status::object_patches(&translate(&self.objects()), &[node]);
         let entry = |write: &Write| match write {
             Write::Patch { target, patch: Patch::Merge(body), .. } => {
                 (target.name.clone(), body["status"].clone())

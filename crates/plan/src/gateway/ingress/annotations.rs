@@ -43,9 +43,9 @@ pub(super) struct Annotations {
     pub(super) backend_has_tls: bool,
     pub(super) needs_access_control: bool,
     /// `ssl-redirect`: for the hosts of `spec.tls`.
-    prefers_tls: bool,
+    ssl_redirect: bool,
     /// `force-ssl-redirect`: for all hosts.
-    requires_tls: bool,
+    force_ssl_redirect: bool,
     /// Those that all rules have.
     filters: Vec<Filter>,
     rewrite_target: Option<String>,
@@ -56,7 +56,7 @@ pub(super) struct Annotations {
 }
 
 impl Annotations {
-    pub(super) fn read(meta: &ObjectMeta) -> (Self, Vec<Problem>) {
+    pub(super) fn parse(meta: &ObjectMeta) -> (Self, Vec<Problem>) {
         let all = meta.annotations.iter().flatten();
         let unread = all.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim()))).collect();
         let mut reader = Reader { unread, problems: Vec::new() };
@@ -66,7 +66,8 @@ impl Annotations {
 
     /// The filters of a rule for a host that is among those of `spec.tls`, or is not.
     pub(super) fn filters(&self, has_tls: bool) -> Vec<Filter> {
-        let redirect = (self.requires_tls || (self.prefers_tls && has_tls)).then_some(Filter::RequireTls);
+        let redirect =
+            (self.force_ssl_redirect || (self.ssl_redirect && has_tls)).then_some(Filter::RequireTls);
         redirect.into_iter().chain(self.filters.iter().cloned()).collect()
     }
 
@@ -130,8 +131,8 @@ impl Reader<'_> {
             backend_is_http2,
             backend_has_tls,
             needs_access_control: ACCESS_CONTROL.iter().any(|name| self.unread.contains_key(name)),
-            prefers_tls: self.flag("ssl-redirect").unwrap_or(false),
-            requires_tls: self.flag("force-ssl-redirect").unwrap_or(false),
+            ssl_redirect: self.flag("ssl-redirect").unwrap_or(false),
+            force_ssl_redirect: self.flag("force-ssl-redirect").unwrap_or(false),
             filters: [self.redirect(), self.cors(), self.forwarded_prefix()].into_iter().flatten().collect(),
             rewrite_target,
             upstream_host: self.take("upstream-vhost", "a host name", host),

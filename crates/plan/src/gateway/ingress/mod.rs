@@ -129,7 +129,7 @@ pub fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &HTTPIngressPath)
 
 /// What one Ingress means, whatever its class.
 pub fn translate(ingress: &Ingress, services: Services<'_>) -> Translation {
-    let (annotations, problems) = Annotations::read(&ingress.metadata);
+    let (annotations, problems) = Annotations::parse(&ingress.metadata);
     let certificates = certificates(ingress);
     let translation = Translation { certificates, problems, ..Translation::default() };
     let mut translator = Translator { ingress, services, annotations, translation };
@@ -159,7 +159,7 @@ impl Translator<'_> {
             _ if self.annotations.needs_access_control => PathMatch::Regex(annotations::guard_regex(text)),
             _ if self.annotations.uses_regex => match annotations::path_regex(text) {
                 Ok(regex) => PathMatch::Regex(regex),
-                Err(why) => return self.report("InvalidPath", format!("path {text} is left out: {why}")),
+                Err(error) => return self.report("InvalidPath", format!("path {text} is left out: {error}")),
             },
             "Prefix" => PathMatch::Prefix(text.trim_end_matches('/').to_owned()),
             _ => PathMatch::StartsWith(text.to_owned()),
@@ -226,17 +226,19 @@ impl Translator<'_> {
         let service =
             (self.services)(namespace, name).ok_or_else(|| format!("Service {name} does not exist"))?;
         let spec = service.spec.clone().unwrap_or_default();
-        let asked = backend.port.clone().unwrap_or_default();
+        let requested = backend.port.clone().unwrap_or_default();
         let mut ports =
             spec.ports.iter().flatten().filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
         let found = ports.find(|port| {
-            Some(port.port) == asked.number || (asked.name.is_some() && port.name == asked.name)
+            Some(port.port) == requested.number || (requested.name.is_some() && port.name == requested.name)
         });
         // An ExternalName need not list its ports.
-        let number = found.map(|port| port.port).or(asked.number.filter(|_| spec.external_name.is_some()));
+        let number =
+            found.map(|port| port.port).or(requested.number.filter(|_| spec.external_name.is_some()));
         let port = number.and_then(|number| u16::try_from(number).ok()).ok_or_else(|| {
-            let asked = asked.name.clone().unwrap_or_else(|| asked.number.unwrap_or_default().to_string());
-            format!("Service {name} has no TCP port {asked}")
+            let requested =
+                requested.name.clone().unwrap_or_else(|| requested.number.unwrap_or_default().to_string());
+            format!("Service {name} has no TCP port {requested}")
         })?;
         let is_h2c = found.is_some_and(|port| port.app_protocol.as_deref() == Some("kubernetes.io/h2c"));
         let tls = self.annotations.backend_has_tls.then(|| BackendTls {

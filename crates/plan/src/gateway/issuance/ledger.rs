@@ -58,9 +58,9 @@ pub struct OrderDelay {
 impl Ledger {
     /// What keeps these hosts from being ordered now; of several things, the one that lasts longest.
     #[must_use]
-    pub fn hold(&self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> Option<OrderDelay> {
+    pub fn delay(&self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> Option<OrderDelay> {
         let is_full = self.to_json().len() > LEDGER_BYTES_MAX;
-        let mut holds = vec![
+        let mut delays = vec![
             self.0.first().filter(|_| is_full).map(|oldest| (oldest.at + WEEK_S, "orders this week")),
             self.latest(hosts).map(|latest| (latest.retry_at, "failures")),
             self.exceeded(&ORDERS, |_| true),
@@ -69,16 +69,16 @@ impl Ledger {
         for host in hosts {
             let has_name =
                 |it: &Entry| it.hosts.iter().any(|other| validated_name(other) == validated_name(host));
-            holds.push(self.exceeded(&FAILURES_PER_HOST, |it| it.is_issued != Some(true) && has_name(it)));
+            delays.push(self.exceeded(&FAILURES_PER_HOST, |it| it.is_issued != Some(true) && has_name(it)));
             let is_new_of_domain = |it: &Entry| {
                 it.is_issued != Some(false)
                     && !it.is_renewal
                     && it.hosts.iter().any(|other| domain(other) == domain(host))
             };
-            holds.push(self.exceeded(&CERTIFICATES_PER_DOMAIN, is_new_of_domain).filter(|_| !is_renewal));
+            delays.push(self.exceeded(&CERTIFICATES_PER_DOMAIN, is_new_of_domain).filter(|_| !is_renewal));
         }
         let (until, cause) =
-            holds.into_iter().flatten().max().filter(|(until, _)| *until > now.as_second())?;
+            delays.into_iter().flatten().max().filter(|(until, _)| *until > now.as_second())?;
         Some(OrderDelay { until: Timestamp::from_second(until).unwrap_or(Timestamp::MAX), cause })
     }
 
@@ -107,10 +107,10 @@ impl Ledger {
     /// Records that it has failed, and for how many seconds the server wants to be left alone.
     pub fn fail(&mut self, retry_after_s: u64, now: Timestamp) {
         if let Some(last) = self.0.last_mut() {
-            let pause_s =
+            let delay_s =
                 (last.retry_at - last.at).max(retry_after_s.try_into().unwrap_or(WEEK_S).min(WEEK_S));
             (last.at, last.is_issued, last.retry_at) =
-                (now.as_second(), Some(false), now.as_second() + pause_s);
+                (now.as_second(), Some(false), now.as_second() + delay_s);
         }
     }
 

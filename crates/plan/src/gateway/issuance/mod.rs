@@ -132,11 +132,11 @@ fn secrets_of(gateway: &Gateway) -> impl Iterator<Item = (String, Vec<String>)> 
 }
 
 fn requests_of<K: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta>>(
-    asker: &K,
+    requester: &K,
     secrets: impl Iterator<Item = (String, Vec<String>)>,
     has_acme: bool,
 ) -> Vec<(Option<Timestamp>, Request)> {
-    let meta = asker.metadata();
+    let meta = requester.metadata();
     let is_conventional = annotation(meta, "kubernetes.io/tls-acme") == Some("true")
         || annotation(meta, "cert-manager.io/cluster-issuer").is_some();
     let issuer = match annotation(meta, ISSUER) {

@@ -106,12 +106,16 @@ fn the_clusters_authority_signs_only_names_for_development() {
 }
 
 /// When the orders are placed by a controller that orders as soon as it may and restarts after each.
-fn pace(orders: usize, names: impl Fn(usize) -> String, end: impl Fn(&mut Ledger, Timestamp)) -> Vec<i64> {
+fn order_times(
+    orders: usize,
+    names: impl Fn(usize) -> String,
+    end: impl Fn(&mut Ledger, Timestamp),
+) -> Vec<i64> {
     let (mut ledger, mut now) = (Ledger::default(), at(1));
     let order = |index| {
         let hosts = hosts(&names(index));
-        now = ledger.hold(&hosts, false, now).map_or(now, |hold| hold.until);
-        assert_eq!(ledger.hold(&hosts, false, now), None);
+        now = ledger.delay(&hosts, false, now).map_or(now, |delay| delay.until);
+        assert_eq!(ledger.delay(&hosts, false, now), None);
         ledger.begin(&hosts, false, now);
         end(&mut ledger, now);
         ledger = serde_json::from_slice(&ledger.to_json()).unwrap();
@@ -124,13 +128,23 @@ fn pace(orders: usize, names: impl Fn(usize) -> String, end: impl Fn(&mut Ledger
 fn orders_stay_within_the_limits() {
     let fail = |ledger: &mut Ledger, now| ledger.fail(0, now);
     let same = |_| "a.example.com".to_owned();
-    let failing = pace(40, same, fail);
+    let failing = order_times(40, same, fail);
     assert_eq!(failing[..6], [0, 60, 180, 420, 900, 3600]);
     assert_eq!(failing[39] - failing[38], DAY_S);
-    assert_eq!(pace(2, same, |ledger, now| ledger.fail(5000, now)), [0, 5000]);
-    assert_eq!(pace(6, |index| format!("a.example.com {index}.example.org"), fail)[4..], [0, 3600]);
-    assert_eq!(pace(6, same, Ledger::succeed)[4..], [0, 7 * DAY_S]);
-    assert_eq!(pace(6, same, |_, _| {})[5], 7 * DAY_S, "orders whose end nobody saw may have been issued");
-    assert_eq!(pace(51, |index| format!("{index}.example.com"), Ledger::succeed)[49..], [0, 7 * DAY_S]);
-    assert_eq!(pace(301, |index| format!("example-{index}.com"), Ledger::succeed)[299..], [0, 3 * 3600]);
+    assert_eq!(order_times(2, same, |ledger, now| ledger.fail(5000, now)), [0, 5000]);
+    assert_eq!(order_times(6, |index| format!("a.example.com {index}.example.org"), fail)[4..], [0, 3600]);
+    assert_eq!(order_times(6, same, Ledger::succeed)[4..], [0, 7 * DAY_S]);
+    assert_eq!(
+        order_times(6, same, |_, _| {})[5],
+        7 * DAY_S,
+        "orders whose end nobody saw may have been issued"
+    );
+    assert_eq!(
+        order_times(51, |index| format!("{index}.example.com"), Ledger::succeed)[49..],
+        [0, 7 * DAY_S]
+    );
+    assert_eq!(
+        order_times(301, |index| format!("example-{index}.com"), Ledger::succeed)[299..],
+        [0, 3 * 3600]
+    );
 }

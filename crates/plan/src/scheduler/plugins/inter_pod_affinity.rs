@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PodAffinityTerm, WeightedPodAffinityTerm};
 
-use super::stretch;
+use super::normalize_range;
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
     ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, PreFilter, PreFiltered, PreScore,
@@ -17,29 +17,29 @@ use crate::scheduler::pod_info::PodInfo;
 use crate::scheduler::topology::{DomainCounts, PodSelector, Query};
 
 const NAME: &str = "InterPodAffinity";
-const EXISTING: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
-const NEAR: &str = "node(s) didn't match pod affinity rules";
-const AWAY: &str = "node(s) didn't match pod anti-affinity rules";
+const EXISTING_ANTI_AFFINITY: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
+const AFFINITY_MISMATCH: &str = "node(s) didn't match pod affinity rules";
+const ANTI_AFFINITY_MISMATCH: &str = "node(s) didn't match pod anti-affinity rules";
 const WEIGHT: i64 = 2;
 
 /// The plugin.
 pub(super) struct InterPodAffinity;
 
 /// A topology key, and some pods by its domains.
-type Located = (String, Arc<DomainCounts>);
+type TermCounts = (String, Arc<DomainCounts>);
 
 /// What one cycle knows of the pods around.
-struct Around {
+struct AffinityCounts {
     /// Existing pods that want this one away.
-    repelled: Vec<Located>,
+    existing_anti_affinity: Vec<TermCounts>,
     /// The pods that it wants to be away from.
-    avoided: Vec<Located>,
+    anti_affinity: Vec<TermCounts>,
     /// For each term of required affinity, the pods that match all terms.
-    wanted: Vec<Located>,
+    affinity: Vec<TermCounts>,
     /// Whether the pod itself is what it wants to be near to: then it may be the first.
-    is_own_kind: bool,
+    matches_self: bool,
     /// Pods that it would like to be near to, or with a weight below zero away from.
-    liked: Vec<(Located, i64)>,
+    preferred: Vec<(TermCounts, i64)>,
 }
 
 impl Plugin for InterPodAffinity {
@@ -55,12 +55,12 @@ impl Plugin for InterPodAffinity {
     }
 
     fn interest(&self) -> EventMask {
-        EventMask::NODE_ADDED | EventMask::NODE_LABELS | EventMask::POD_CAME | EventMask::POD_LEFT
+        EventMask::NODE_ADDED | EventMask::NODE_LABELS | EventMask::POD_ASSIGNED | EventMask::POD_LEFT
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         // A pod that comes can only help one that wants to be near others.
-        !matches!(event, ClusterEvent::PodCame(_)) || !near(pod).is_empty()
+        !matches!(event, ClusterEvent::PodAssigned(_)) || !required_affinity(pod).is_empty()
     }
 }
 
@@ -71,24 +71,28 @@ impl PreFilter for InterPodAffinity {
         pod: &PodInfo,
         cluster: &Cluster,
     ) -> Result<PreFiltered, Rejection> {
-        let around = Around::of(pod, cluster);
-        let matters = !around.repelled.is_empty() || !around.wanted.is_empty() || !around.avoided.is_empty();
-        state.write(NAME, around);
+        let counts = AffinityCounts::of(pod, cluster);
+        let matters = !counts.existing_anti_affinity.is_empty()
+            || !counts.affinity.is_empty()
+            || !counts.anti_affinity.is_empty();
+        state.write(NAME, counts);
         Ok(if matters { PreFiltered::Any } else { PreFiltered::Skip })
     }
 }
 
 impl Filter for InterPodAffinity {
     fn filter(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        let Some(around) = state.read::<Around>(NAME) else { return Ok(()) };
-        if around.wanted.iter().any(|(key, _)| node.label(key).is_none()) || !around.is_near(node) {
-            return Err(Rejection::unresolvable(NAME, NEAR));
+        let Some(counts) = state.read::<AffinityCounts>(NAME) else { return Ok(()) };
+        if counts.affinity.iter().any(|(key, _)| node.label(key).is_none())
+            || !counts.satisfies_affinity(node)
+        {
+            return Err(Rejection::unresolvable(NAME, AFFINITY_MISMATCH));
         }
-        if has_any(&around.avoided, node) {
-            return Err(Rejection::new(NAME, AWAY));
+        if has_any(&counts.anti_affinity, node) {
+            return Err(Rejection::new(NAME, ANTI_AFFINITY_MISMATCH));
         }
-        if has_any(&around.repelled, node) {
-            return Err(Rejection::new(NAME, EXISTING));
+        if has_any(&counts.existing_anti_affinity, node) {
+            return Err(Rejection::new(NAME, EXISTING_ANTI_AFFINITY));
         }
         Ok(())
     }
@@ -96,61 +100,66 @@ impl Filter for InterPodAffinity {
 
 impl PreScore for InterPodAffinity {
     fn pre_score(&self, state: &mut CycleState, _pod: &PodInfo, _nodes: &[&NodeInfo]) -> PreScored {
-        let liked = state.read::<Around>(NAME).is_some_and(|around| !around.liked.is_empty());
-        if liked { PreScored::Score } else { PreScored::Skip }
+        let preferences =
+            state.read::<AffinityCounts>(NAME).is_some_and(|counts| !counts.preferred.is_empty());
+        if preferences { PreScored::Score } else { PreScored::Skip }
     }
 }
 
 impl Score for InterPodAffinity {
     fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
-        let Some(around) = state.read::<Around>(NAME) else { return 0 };
+        let Some(counts) = state.read::<AffinityCounts>(NAME) else { return 0 };
         let here = |pods| i64::try_from(count_at(pods, node)).unwrap_or(0);
-        around.liked.iter().map(|(pods, weight)| here(pods) * weight).sum()
+        counts.preferred.iter().map(|(pods, weight)| here(pods) * weight).sum()
     }
 
     fn normalize(&self, scores: &mut [i64]) {
-        stretch(scores, false);
+        normalize_range(scores, false);
     }
 }
 
-impl Around {
+impl AffinityCounts {
     fn of(pod: &PodInfo, cluster: &Cluster) -> Self {
         let locate = |selectors, term: &PodAffinityTerm| {
             let query = Query { selectors, topology_key: term.topology_key.clone(), eligible: None };
             (term.topology_key.clone(), cluster.count_pods(query))
         };
-        let of_term = |term| locate(vec![PodSelector::of_term(term, pod)], term);
-        let all_near: Vec<_> = near(pod).iter().map(|term| PodSelector::of_term(term, pod)).collect();
-        let wishes = [(true, 1), (false, -1)].into_iter().flat_map(|(likes, sign)| {
-            let wishes = preferred(pod, likes).iter();
-            wishes.map(move |wish| (&wish.pod_affinity_term, sign * i64::from(wish.weight)))
+        let of_term = |term| locate(vec![PodSelector::from_term(term, pod)], term);
+        let required_selectors: Vec<_> =
+            required_affinity(pod).iter().map(|term| PodSelector::from_term(term, pod)).collect();
+        let terms = [(true, 1), (false, -1)].into_iter().flat_map(|(is_affinity, sign)| {
+            let terms = preferred(pod, is_affinity).iter();
+            terms.map(move |weighted| (&weighted.pod_affinity_term, sign * i64::from(weighted.weight)))
         });
-        let liked = wishes.map(|(term, weight)| (of_term(term), weight));
+        let preferences = terms.map(|(term, weight)| (of_term(term), weight));
         Self {
-            repelled: cluster.anti_affinity_counts(pod),
-            avoided: pod.anti_affinity().iter().map(of_term).collect(),
-            wanted: near(pod).iter().map(|term| locate(all_near.clone(), term)).collect(),
-            is_own_kind: all_near.iter().all(|selector| cluster.selects(selector, pod)),
-            liked: liked.filter(|((_, counts), _)| !counts.is_empty()).collect(),
+            existing_anti_affinity: cluster.anti_affinity_counts(pod),
+            anti_affinity: pod.anti_affinity().iter().map(of_term).collect(),
+            affinity: required_affinity(pod)
+                .iter()
+                .map(|term| locate(required_selectors.clone(), term))
+                .collect(),
+            matches_self: required_selectors.iter().all(|selector| cluster.selects(selector, pod)),
+            preferred: preferences.filter(|((_, counts), _)| !counts.is_empty()).collect(),
         }
     }
 
-    fn is_near(&self, node: &NodeInfo) -> bool {
-        let first = self.is_own_kind && self.wanted.iter().all(|(_, counts)| counts.is_empty());
-        first || self.wanted.iter().all(|pods| count_at(pods, node) > 0)
+    fn satisfies_affinity(&self, node: &NodeInfo) -> bool {
+        let first = self.matches_self && self.affinity.iter().all(|(_, counts)| counts.is_empty());
+        first || self.affinity.iter().all(|pods| count_at(pods, node) > 0)
     }
 }
 
-fn has_any(all: &[Located], node: &NodeInfo) -> bool {
+fn has_any(all: &[TermCounts], node: &NodeInfo) -> bool {
     all.iter().any(|pods| count_at(pods, node) > 0)
 }
 
 /// How many of the pods are in the node's domain.
-fn count_at((key, counts): &Located, node: &NodeInfo) -> usize {
+fn count_at((key, counts): &TermCounts, node: &NodeInfo) -> usize {
     node.label(key).map_or(0, |domain| counts.get(domain))
 }
 
-fn near(pod: &PodInfo) -> &[PodAffinityTerm] {
+fn required_affinity(pod: &PodInfo) -> &[PodAffinityTerm] {
     let affinity = pod.spec().and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref());
     affinity
         .and_then(|all| all.required_during_scheduling_ignored_during_execution.as_deref())
@@ -287,18 +296,18 @@ mod tests {
     fn preferences_decide_among_nodes_that_fit() {
         let framework = Framework::new(ALL);
         let cluster = cluster(vec![("a1", app("db")), ("b1", app("noise"))]);
-        let wish =
+        let weighted =
             |app: &str, weight| WeightedPodAffinityTerm { pod_affinity_term: term(app, "host"), weight };
         let pod = MakePod::new("p").spec(|spec| {
             let affinity = spec.affinity.get_or_insert_default();
             affinity
                 .pod_affinity
                 .get_or_insert_default()
-                .preferred_during_scheduling_ignored_during_execution = Some(vec![wish("db", 100)]);
+                .preferred_during_scheduling_ignored_during_execution = Some(vec![weighted("db", 100)]);
             affinity
                 .pod_anti_affinity
                 .get_or_insert_default()
-                .preferred_during_scheduling_ignored_during_execution = Some(vec![wish("noise", 100)]);
+                .preferred_during_scheduling_ignored_during_execution = Some(vec![weighted("noise", 100)]);
         });
         for tie in 0..3 {
             let placed = schedule(&framework, &cluster, &pod.clone().info(), &mut 0, tie).ok().unwrap();

@@ -42,17 +42,17 @@ pub const ALL: &[&dyn Plugin] = &[
 
 /// Stretches scores so that the best is [`SCORE_MAX`]; `reverse` makes the lowest the best.
 fn normalize(scores: &mut [i64], reverse: bool) {
-    let most = scores.iter().copied().max().unwrap_or(0);
+    let max = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
-        let share = if most == 0 { 0 } else { *score * SCORE_MAX / most };
+        let share = if max == 0 { 0 } else { *score * SCORE_MAX / max };
         *score = if reverse { SCORE_MAX - share } else { share };
     }
 }
 
 /// As [`normalize`], but from the worst to the best, which may be below zero.
-fn stretch(scores: &mut [i64], reverse: bool) {
-    let least = scores.iter().copied().min().unwrap_or(0);
-    scores.iter_mut().for_each(|score| *score -= least);
+fn normalize_range(scores: &mut [i64], reverse: bool) {
+    let min = scores.iter().copied().min().unwrap_or(0);
+    scores.iter_mut().for_each(|score| *score -= min);
     normalize(scores, reverse);
 }
 

@@ -33,7 +33,7 @@ impl Plugin for NodePorts {
             ClusterEvent::PodLeft(gone) => gone
                 .host_ports
                 .iter()
-                .any(|freed| pod.host_ports.iter().any(|wanted| wanted.port == freed.port)),
+                .any(|freed| pod.host_ports.iter().any(|requested| requested.port == freed.port)),
             _ => false,
         }
     }
@@ -57,7 +57,7 @@ impl Filter for NodePorts {
 }
 
 fn fits(pod: &PodInfo, node: &NodeInfo) -> bool {
-    !pod.host_ports.iter().any(|wanted| node.has_port_conflict(wanted))
+    !pod.host_ports.iter().any(|requested| node.has_port_conflict(requested))
 }
 
 #[cfg(test)]

@@ -60,9 +60,9 @@ impl Filter for NodeResourcesFit {
 
 impl Score for NodeResourcesFit {
     fn score(&self, _state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
-        let (has, used) = (node.allocatable(), node.usage());
-        let cpu = share_left(has.milli_cpu, used.milli_cpu, pod.usage.milli_cpu);
-        let memory = share_left(has.memory, used.memory, pod.usage.memory);
+        let (allocatable, used) = (node.allocatable(), node.usage());
+        let cpu = share_left(allocatable.milli_cpu, used.milli_cpu, pod.usage.milli_cpu);
+        let memory = share_left(allocatable.memory, used.memory, pod.usage.memory);
         match (cpu, memory) {
             (Some(cpu), Some(memory)) => (cpu + memory) / 2,
             (cpu, memory) => cpu.or(memory).unwrap_or(0),
@@ -72,11 +72,11 @@ impl Score for NodeResourcesFit {
 
 /// What is left of a resource with the pod there, in 0..=[`SCORE_MAX`]; nothing is said
 /// about a resource that the node does not have.
-fn share_left(allocatable: i64, used: i64, wanted: i64) -> Option<i64> {
+fn share_left(allocatable: i64, used: i64, requested: i64) -> Option<i64> {
     if allocatable <= 0 {
         return None;
     }
-    let left = i128::from(allocatable) - i128::from(used) - i128::from(wanted);
+    let left = i128::from(allocatable) - i128::from(used) - i128::from(requested);
     let share = left.max(0) * i128::from(SCORE_MAX) / i128::from(allocatable);
     Some(i64::try_from(share).unwrap_or(0))
 }
@@ -95,20 +95,20 @@ fn shortages(pod: &PodInfo, node: &NodeInfo) -> Vec<Shortage> {
         all.push(Shortage { reason: TOO_MANY_PODS.into(), resolvable: node.allocatable_pods() > 0 });
     }
     let mut check = |name: &'static str, of: fn(&Resources) -> i64| {
-        let (wanted, has) = (of(&pod.requests), of(node.allocatable()));
-        if wanted > 0 && wanted > has.saturating_sub(of(node.requested())) {
-            all.push(Shortage { reason: name.into(), resolvable: wanted <= has });
+        let (requested, allocatable) = (of(&pod.requests), of(node.allocatable()));
+        if requested > 0 && requested > allocatable.saturating_sub(of(node.requested())) {
+            all.push(Shortage { reason: name.into(), resolvable: requested <= allocatable });
         }
     };
     check("Insufficient cpu", |all| all.milli_cpu);
     check("Insufficient memory", |all| all.memory);
     check("Insufficient ephemeral-storage", |all| all.ephemeral_storage);
-    for (name, wanted) in &pod.requests.scalar {
+    for (name, requested) in &pod.requests.scalar {
         let amount = |all: &Resources| all.scalar.get(name).copied().unwrap_or(0);
-        let has = amount(node.allocatable());
-        if *wanted > has.saturating_sub(amount(node.requested())) {
+        let allocatable = amount(node.allocatable());
+        if *requested > allocatable.saturating_sub(amount(node.requested())) {
             let reason = format!("Insufficient {name}").into();
-            all.push(Shortage { reason, resolvable: *wanted <= has });
+            all.push(Shortage { reason, resolvable: *requested <= allocatable });
         }
     }
     all

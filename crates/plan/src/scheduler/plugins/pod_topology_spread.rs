@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Affinity, PodSpec, TopologySpreadConstraint};
 
-use super::stretch;
+use super::normalize_range;
 use crate::object::selects;
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{
@@ -28,14 +28,14 @@ pub(super) struct PodTopologySpread;
 /// One constraint with what there is now.
 struct Spread {
     key: String,
-    must: bool,
+    is_hard: bool,
     max_skew: usize,
     /// Like pods by the value of the label.
     counts: Arc<DomainCounts>,
     /// The fewest in any place that counts.
-    least: usize,
+    min_count: usize,
     /// 1 if the pod itself is one of those that are counted.
-    own: usize,
+    self_match: usize,
 }
 
 impl Plugin for PodTopologySpread {
@@ -54,14 +54,14 @@ impl Plugin for PodTopologySpread {
         EventMask::NODE_ADDED
             | EventMask::NODE_LABELS
             | EventMask::NODE_TAINTS
-            | EventMask::POD_CAME
+            | EventMask::POD_ASSIGNED
             | EventMask::POD_LEFT
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
-            ClusterEvent::PodCame(other) | ClusterEvent::PodLeft(other) => {
-                constraints(pod).iter().any(|one| counts(one, pod, other))
+            ClusterEvent::PodAssigned(other) | ClusterEvent::PodLeft(other) => {
+                constraints(pod).iter().any(|one| matches_constraint(one, pod, other))
             }
             _ => true,
         }
@@ -80,21 +80,21 @@ impl PreFilter for PodTopologySpread {
             return Ok(PreFiltered::Skip);
         }
         let spreads: Vec<Spread> = constraints.iter().map(|one| Spread::of(one, pod, cluster)).collect();
-        let must = spreads.iter().any(|spread| spread.must);
+        let is_hard = spreads.iter().any(|spread| spread.is_hard);
         state.write(NAME, spreads);
-        Ok(if must { PreFiltered::Any } else { PreFiltered::Skip })
+        Ok(if is_hard { PreFiltered::Any } else { PreFiltered::Skip })
     }
 }
 
 impl Filter for PodTopologySpread {
     fn filter(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let spreads = state.read::<Vec<Spread>>(NAME).map(Vec::as_slice).unwrap_or_default();
-        for spread in spreads.iter().filter(|spread| spread.must) {
+        for spread in spreads.iter().filter(|spread| spread.is_hard) {
             let Some(value) = node.label(&spread.key) else {
                 return Err(Rejection::unresolvable(NAME, NO_LABEL));
             };
             let here = spread.counts.get(value);
-            if (here + spread.own).saturating_sub(spread.least) > spread.max_skew {
+            if (here + spread.self_match).saturating_sub(spread.min_count) > spread.max_skew {
                 return Err(Rejection::new(NAME, SKEW));
             }
         }
@@ -105,8 +105,8 @@ impl Filter for PodTopologySpread {
 impl PreScore for PodTopologySpread {
     fn pre_score(&self, state: &mut CycleState, _pod: &PodInfo, _nodes: &[&NodeInfo]) -> PreScored {
         let spreads = state.read::<Vec<Spread>>(NAME);
-        let wishes = spreads.is_some_and(|all| all.iter().any(|spread| !spread.must));
-        if wishes { PreScored::Score } else { PreScored::Skip }
+        let has_soft = spreads.is_some_and(|all| all.iter().any(|spread| !spread.is_hard));
+        if has_soft { PreScored::Score } else { PreScored::Skip }
     }
 }
 
@@ -114,35 +114,35 @@ impl Score for PodTopologySpread {
     /// How many like pods are around; nodes without the label count as the fullest.
     fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
         let spreads = state.read::<Vec<Spread>>(NAME).map(Vec::as_slice).unwrap_or_default();
-        let around =
-            spreads.iter().filter(|spread| !spread.must).map(|spread| match node.label(&spread.key) {
+        let per_constraint =
+            spreads.iter().filter(|spread| !spread.is_hard).map(|spread| match node.label(&spread.key) {
                 Some(value) => spread.counts.get(value),
                 None => spread.counts.total() + 1,
             });
-        i64::try_from(around.sum::<usize>()).unwrap_or(i64::MAX)
+        i64::try_from(per_constraint.sum::<usize>()).unwrap_or(i64::MAX)
     }
 
     fn normalize(&self, scores: &mut [i64]) {
-        stretch(scores, true);
+        normalize_range(scores, true);
     }
 }
 
 impl Spread {
     fn of(constraint: &TopologySpreadConstraint, pod: &PodInfo, cluster: &Cluster) -> Self {
-        let must = constraint.when_unsatisfiable != "ScheduleAnyway";
-        let like = cluster.count_pods(Query {
+        let is_hard = constraint.when_unsatisfiable != "ScheduleAnyway";
+        let matching = cluster.count_pods(Query {
             selectors: vec![PodSelector::in_namespace(pod.namespace(), constraint.label_selector.clone())],
             topology_key: constraint.topology_key.clone(),
-            eligible: Some(eligible(constraint, pod, must)),
+            eligible: Some(eligible(constraint, pod, is_hard)),
         });
-        let enough = constraint.min_domains.and_then(|least| usize::try_from(least).ok()).unwrap_or(1);
+        let min_domains = constraint.min_domains.and_then(|least| usize::try_from(least).ok()).unwrap_or(1);
         Spread {
             key: constraint.topology_key.clone(),
-            must,
+            is_hard,
             max_skew: usize::try_from(constraint.max_skew).unwrap_or(1),
-            least: like.least(enough),
-            counts: like,
-            own: usize::from(counts(constraint, pod, pod)),
+            min_count: matching.min_count(min_domains),
+            counts: matching,
+            self_match: usize::from(matches_constraint(constraint, pod, pod)),
         }
     }
 }
@@ -152,16 +152,16 @@ fn constraints(pod: &PodInfo) -> &[TopologySpreadConstraint] {
 }
 
 /// Whether `other` is one of the pods that a constraint of `pod` spreads.
-fn counts(constraint: &TopologySpreadConstraint, pod: &PodInfo, other: &PodInfo) -> bool {
+fn matches_constraint(constraint: &TopologySpreadConstraint, pod: &PodInfo, other: &PodInfo) -> bool {
     let meta = &other.pod.metadata;
     other.namespace() == pod.namespace()
         && meta.deletion_timestamp.is_none()
-        && constraint.label_selector.as_ref().is_some_and(|wants| selects(wants, meta.labels.as_ref()))
+        && constraint.label_selector.as_ref().is_some_and(|selector| selects(selector, meta.labels.as_ref()))
 }
 
 /// The nodes over which the pods are spread.
-fn eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo, must: bool) -> EligibleNodes {
-    let binding = constraints(pod).iter().filter(|one| must && one.when_unsatisfiable != "ScheduleAnyway");
+fn eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo, is_hard: bool) -> EligibleNodes {
+    let binding = constraints(pod).iter().filter(|one| is_hard && one.when_unsatisfiable != "ScheduleAnyway");
     let spec = pod.spec().filter(|_| constraint.node_affinity_policy.as_deref() != Some("Ignore"));
     // No more than what selects nodes, so that pods which differ otherwise share a count.
     let affinity = spec.map(|spec| {
@@ -232,14 +232,14 @@ mod tests {
     #[test]
     fn no_zone_gets_further_ahead_than_the_skew() {
         let uneven = cluster(&[("a1", "a", 2), ("a2", "a", 0), ("b1", "b", 1), ("lost", "", 0)]);
-        let must = "DoNotSchedule";
-        assert_eq!(fits(&uneven, web(must, |_| {})), ["b1"]);
-        assert_eq!(fits(&uneven, web(must, |one| one.max_skew = 2)), ["a1", "a2", "b1"]);
+        let is_hard = "DoNotSchedule";
+        assert_eq!(fits(&uneven, web(is_hard, |_| {})), ["b1"]);
+        assert_eq!(fits(&uneven, web(is_hard, |one| one.max_skew = 2)), ["a1", "a2", "b1"]);
         // One that is not counted itself tips nothing.
-        assert_eq!(fits(&uneven, web(must, |_| {}).label("app", "db")), ["a1", "a2", "b1"]);
-        assert_eq!(fits(&uneven, web(must, |one| one.min_domains = Some(3))), Vec::<String>::new());
+        assert_eq!(fits(&uneven, web(is_hard, |_| {}).label("app", "db")), ["a1", "a2", "b1"]);
+        assert_eq!(fits(&uneven, web(is_hard, |one| one.min_domains = Some(3))), Vec::<String>::new());
         let even = cluster(&[("a1", "a", 1), ("b1", "b", 1)]);
-        assert_eq!(fits(&even, web(must, |_| {})), ["a1", "b1"]);
+        assert_eq!(fits(&even, web(is_hard, |_| {})), ["a1", "b1"]);
     }
 
     #[test]
@@ -267,7 +267,7 @@ mod tests {
         let pod = web("DoNotSchedule", |_| {}).info();
         let helps = |app: &str| {
             let other = MakePod::new("q").label("app", app).info();
-            PodTopologySpread.hint(&pod, &ClusterEvent::PodCame(&other))
+            PodTopologySpread.hint(&pod, &ClusterEvent::PodAssigned(&other))
         };
         assert!(helps("web") && !helps("db"));
     }

@@ -58,13 +58,13 @@ impl PreScore for TaintToleration {
 
 impl Score for TaintToleration {
     fn score(&self, _state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
-        let disliked = node
+        let untolerated = node
             .taints()
             .iter()
             .filter(|taint| is_preference(taint))
             .filter(|taint| !pod.tolerations().iter().any(|one| tolerates(one, taint)))
             .count();
-        i64::try_from(disliked).unwrap_or(i64::MAX)
+        i64::try_from(untolerated).unwrap_or(i64::MAX)
     }
 
     fn normalize(&self, scores: &mut [i64]) {

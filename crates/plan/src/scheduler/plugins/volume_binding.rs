@@ -19,39 +19,39 @@ use crate::scheduler::framework::{
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
 use crate::storage::claim::{
-    capacity_bytes, class_of, is_bound, of_pod, phase, requested_bytes, selected_node, volume_of,
-    waits_for_pod,
+    capacity_bytes, class_of, is_bound, phase, pod_claim_names, requested_bytes, selected_node, volume_of,
+    waits_for_consumer,
 };
 use crate::storage::local_path;
-use crate::storage::matching::{is_candidate, is_promised, is_reachable, with_claim_ref};
+use crate::storage::matching::{is_candidate, is_prebound, is_reachable, with_claim_ref};
 
 const NAME: &str = "VolumeBinding";
 const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
-const ELSEWHERE: &str = "node(s) didn't match PersistentVolume's node affinity";
-const NONE_FREE: &str = "node(s) didn't find available persistent volumes to bind";
-const NO_ROOM: &str = "node(s) did not have enough free storage";
+const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
+const BIND_CONFLICT: &str = "node(s) didn't find available persistent volumes to bind";
+const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 const LOST: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 /// The provisioner of classes whose volumes people make.
-const NOBODY: &str = "kubernetes.io/no-provisioner";
+const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// The plugin.
 pub(super) struct VolumeBinding;
 
 /// What the pod's claims need.
 #[derive(Default)]
-struct Needs {
+struct PodClaims {
     /// Volumes that it has already.
-    settled: Vec<Arc<PersistentVolume>>,
+    bound: Vec<Arc<PersistentVolume>>,
     /// Claims that waited for it.
-    waiting: Vec<Waiting>,
+    unbound: Vec<UnboundClaim>,
     /// Bytes of each node's disk that local volumes have.
     local_bytes: HashMap<String, i128>,
     /// What was found for the waiting claims, by node.
-    found: Mutex<HashMap<Arc<str>, Vec<VolumeSource>>>,
+    sources: Mutex<HashMap<Arc<str>, Vec<VolumeSource>>>,
 }
 
 /// A claim that waited for its first pod.
-struct Waiting {
+struct UnboundClaim {
     claim: Arc<PersistentVolumeClaim>,
     class: Arc<StorageClass>,
     /// Free volumes that will do, the smallest first.
@@ -83,7 +83,7 @@ impl Plugin for VolumeBinding {
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
             ClusterEvent::StorageChanged(Some((namespace, name))) => {
-                *namespace == pod.namespace() && of_pod(&pod.pod).any(|claim| claim == *name)
+                *namespace == pod.namespace() && pod_claim_names(&pod.pod).any(|claim| claim == *name)
             }
             _ => true,
         }
@@ -97,76 +97,84 @@ impl PreFilter for VolumeBinding {
         pod: &PodInfo,
         cluster: &Cluster,
     ) -> Result<PreFiltered, Rejection> {
-        let mut needs = Needs::default();
-        for name in of_pod(&pod.pod) {
-            look_up(pod, &name, cluster, &mut needs)?;
+        let mut pod_claims = PodClaims::default();
+        for name in pod_claim_names(&pod.pod) {
+            classify_claim(pod, &name, cluster, &mut pod_claims)?;
         }
-        if needs.settled.is_empty() && needs.waiting.is_empty() {
+        if pod_claims.bound.is_empty() && pod_claims.unbound.is_empty() {
             return Ok(PreFiltered::Skip);
         }
-        if !needs.waiting.is_empty() {
-            needs.local_bytes = cluster.storage().local_bytes();
+        if !pod_claims.unbound.is_empty() {
+            pod_claims.local_bytes = cluster.storage().local_bytes();
         }
-        state.write(NAME, needs);
+        state.write(NAME, pod_claims);
         Ok(PreFiltered::Any)
     }
 }
 
 /// Sorts one claim in.
-fn look_up(pod: &PodInfo, name: &str, cluster: &Cluster, needs: &mut Needs) -> Result<(), Rejection> {
+fn classify_claim(
+    pod: &PodInfo,
+    name: &str,
+    cluster: &Cluster,
+    pod_claims: &mut PodClaims,
+) -> Result<(), Rejection> {
     let storage = cluster.storage();
-    let refuse = |why: String| Err(Rejection::unresolvable(NAME, why));
+    let reject = |reason: String| Err(Rejection::unresolvable(NAME, reason));
     let Some(claim) = storage.claim(pod.namespace(), name) else {
-        return refuse(format!("persistentvolumeclaim \"{name}\" not found"));
+        return reject(format!("persistentvolumeclaim \"{name}\" not found"));
     };
     if object::is_deleting(&claim.metadata) {
-        return refuse(format!("persistentvolumeclaim \"{name}\" is being deleted"));
+        return reject(format!("persistentvolumeclaim \"{name}\" is being deleted"));
     }
     if phase(claim) == "Lost" {
         let volume = volume_of(claim);
-        return refuse(format!(
+        return reject(format!(
             "persistentvolumeclaim \"{name}\" bound to non-existent persistentvolume \"{volume}\""
         ));
     }
     if is_bound(claim) {
-        let Some(volume) = storage.volume(volume_of(claim)) else { return refuse(LOST.to_owned()) };
-        needs.settled.push(Arc::clone(volume));
+        let Some(volume) = storage.volume(volume_of(claim)) else { return reject(LOST.to_owned()) };
+        pod_claims.bound.push(Arc::clone(volume));
         return Ok(());
     }
-    let class = storage.class(class_of(claim)).filter(|class| waits_for_pod(class));
+    let class = storage.class(class_of(claim)).filter(|class| waits_for_consumer(class));
     let Some(class) = class.filter(|_| volume_of(claim).is_empty()) else {
-        return refuse(UNBOUND.to_owned());
+        return reject(UNBOUND.to_owned());
     };
-    let will_do = |volume: &&Arc<PersistentVolume>| is_promised(volume, claim) || is_candidate(volume, claim);
-    let mut candidates: Vec<_> = storage.free_volumes().filter(will_do).cloned().collect();
-    candidates.sort_by_key(|volume| (!is_promised(volume, claim), capacity_bytes(volume)));
-    needs.waiting.push(Waiting { claim: Arc::clone(claim), class: Arc::clone(class), candidates });
+    let is_match =
+        |volume: &&Arc<PersistentVolume>| is_prebound(volume, claim) || is_candidate(volume, claim);
+    let mut candidates: Vec<_> = storage.free_volumes().filter(is_match).cloned().collect();
+    candidates.sort_by_key(|volume| (!is_prebound(volume, claim), capacity_bytes(volume)));
+    pod_claims.unbound.push(UnboundClaim { claim: Arc::clone(claim), class: Arc::clone(class), candidates });
     Ok(())
 }
 
 impl Filter for VolumeBinding {
     fn filter(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        let (Some(needs), Some(object)) = (state.read::<Needs>(NAME), node.node()) else { return Ok(()) };
-        let refuse = |why: &'static str| Rejection::unresolvable(NAME, why);
-        if !needs.settled.iter().all(|volume| is_reachable(volume, object)) {
-            return Err(refuse(ELSEWHERE));
+        let (Some(pod_claims), Some(object)) = (state.read::<PodClaims>(NAME), node.node()) else {
+            return Ok(());
+        };
+        let reject = |reason: &'static str| Rejection::unresolvable(NAME, reason);
+        if !pod_claims.bound.iter().all(|volume| is_reachable(volume, object)) {
+            return Err(reject(NODE_CONFLICT));
         }
-        if needs.waiting.is_empty() {
+        if pod_claims.unbound.is_empty() {
             return Ok(());
         }
-        let found = needs.find(object).map_err(refuse)?;
-        let mut all = needs.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = pod_claims.find_sources(object).map_err(reject)?;
+        let mut all = pod_claims.sources.lock().unwrap_or_else(PoisonError::into_inner);
         all.insert(Arc::clone(node.name()), found);
         Ok(())
     }
 }
 
-impl Needs {
+impl PodClaims {
     /// Where the waiting claims' volumes would come from on a node.
-    fn find(&self, node: &Node) -> Result<Vec<VolumeSource>, &'static str> {
+    fn find_sources(&self, node: &Node) -> Result<Vec<VolumeSource>, &'static str> {
         let mut found: Vec<VolumeSource> = Vec::new();
         let mut local_bytes = self.local_bytes.get(object::name(&node.metadata)).copied().unwrap_or(0);
-        for Waiting { claim, class, candidates } in &self.waiting {
+        for UnboundClaim { claim, class, candidates } in &self.unbound {
             let is_taken = |volume: &Arc<PersistentVolume>| {
                 found
                     .iter()
@@ -180,16 +188,16 @@ impl Needs {
                 continue;
             }
             let is_elsewhere = selected_node(claim).is_some_and(|one| one != object::name(&node.metadata));
-            if is_elsewhere || class.provisioner == NOBODY || !is_allowed(class, node) {
-                return Err(NONE_FREE);
+            if is_elsewhere || class.provisioner == NO_PROVISIONER || !is_allowed(class, node) {
+                return Err(BIND_CONFLICT);
             }
             if class.provisioner == local_path::PROVISIONER {
                 if local_path::check(claim).is_err() || local_path::directory(node).is_none() {
-                    return Err(NONE_FREE);
+                    return Err(BIND_CONFLICT);
                 }
                 local_bytes += requested_bytes(claim);
                 if local_bytes > local_path::disk_bytes(node) {
-                    return Err(NO_ROOM);
+                    return Err(NOT_ENOUGH_SPACE);
                 }
             }
             found.push(VolumeSource::Provisioner(Arc::clone(claim)));
@@ -211,14 +219,16 @@ fn is_allowed(class: &StorageClass, node: &Node) -> bool {
 
 impl PreBind for VolumeBinding {
     fn pre_bind(&self, state: &CycleState, pod: &PodInfo, node: &str) -> Vec<Action> {
-        let Some(needs) = state.read::<Needs>(NAME).filter(|needs| !needs.waiting.is_empty()) else {
+        let Some(pod_claims) =
+            state.read::<PodClaims>(NAME).filter(|pod_claims| !pod_claims.unbound.is_empty())
+        else {
             return Vec::new();
         };
-        let found = needs.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = pod_claims.sources.lock().unwrap_or_else(PoisonError::into_inner);
         let mut actions = Vec::new();
         for one in found.get(node).into_iter().flatten() {
             actions.push(match one {
-                VolumeSource::Volume(claim, volume) => Action::PromiseVolume {
+                VolumeSource::Volume(claim, volume) => Action::PreBindVolume {
                     name: object::name(&volume.metadata).to_owned(),
                     volume: serde_json::to_value(with_claim_ref(volume, claim)).unwrap_or_default(),
                 },
@@ -230,7 +240,8 @@ impl PreBind for VolumeBinding {
                 },
             });
         }
-        let claims = needs.waiting.iter().map(|one| object::name(&one.claim.metadata).to_owned()).collect();
+        let claims =
+            pod_claims.unbound.iter().map(|one| object::name(&one.claim.metadata).to_owned()).collect();
         actions.push(Action::AwaitClaims { namespace: pod.namespace().to_owned(), claims });
         actions
     }
@@ -248,9 +259,9 @@ mod tests {
     use serde_json::{Value, json};
 
     /// A pod with claim `c` in a cluster of the nodes `a` and `b`.
-    struct Bench(Cluster);
+    struct Fixture(Cluster);
 
-    impl Bench {
+    impl Fixture {
         fn new(claim: PersistentVolumeClaim, volumes: Vec<PersistentVolume>, provisioner: &str) -> Self {
             let mut cluster = Cluster::default();
             for name in ["a", "b"] {
@@ -277,7 +288,8 @@ mod tests {
         fn run(&self) -> Result<(String, Vec<Action>), String> {
             let framework = Framework::new(ALL);
             let pod = MakePod::new("p").namespace("ns").claim("c").info();
-            let placed = schedule(&framework, &self.0, &pod, &mut 0, 0).map_err(|why| why.to_string())?;
+            let placed =
+                schedule(&framework, &self.0, &pod, &mut 0, 0).map_err(|reason| reason.to_string())?;
             let mut actions = framework.binding(&placed.state, &pod, &placed.node);
             actions.pop();
             Ok((placed.node.to_string(), actions))
@@ -298,13 +310,13 @@ mod tests {
         let mut settled = claim("c", json!({"volumeName": "v"}));
         settled.metadata.annotations = Some([(BIND_COMPLETED.to_owned(), "yes".to_owned())].into());
         for node in ["a", "b"] {
-            let bench = Bench::new(settled.clone(), vec![volume("v", "1Gi", on(node))], "x/y");
+            let bench = Fixture::new(settled.clone(), vec![volume("v", "1Gi", on(node))], "x/y");
             assert_eq!(bench.run(), Ok((node.to_owned(), vec![])));
         }
-        let nowhere = Bench::new(settled.clone(), vec![volume("v", "1Gi", on("z"))], "x/y").run();
+        let nowhere = Fixture::new(settled.clone(), vec![volume("v", "1Gi", on("z"))], "x/y").run();
         assert!(nowhere.unwrap_err().contains("2 node(s) didn't match PersistentVolume's node affinity"));
-        assert!(Bench::new(settled, vec![], "x/y").run().unwrap_err().contains("non-existent pv(s)"));
-        let immediate = Bench::new(claim("c", json!({})), vec![], "x/y").run();
+        assert!(Fixture::new(settled, vec![], "x/y").run().unwrap_err().contains("non-existent pv(s)"));
+        let immediate = Fixture::new(claim("c", json!({})), vec![], "x/y").run();
         assert!(immediate.unwrap_err().contains("unbound immediate PersistentVolumeClaims"));
     }
 
@@ -312,10 +324,10 @@ mod tests {
     fn a_waiting_claim_gets_a_free_volume_of_the_node() {
         let mut spec = on("b");
         spec["storageClassName"] = json!("wait");
-        let mut bench = Bench::new(waiting(), vec![volume("v", "1Gi", spec)], NOBODY);
+        let mut bench = Fixture::new(waiting(), vec![volume("v", "1Gi", spec)], NO_PROVISIONER);
         let (node, actions) = bench.run().unwrap();
         assert_eq!(node, "b");
-        let [Action::PromiseVolume { volume, .. }, Action::AwaitClaims { .. }] = &actions[..] else {
+        let [Action::PreBindVolume { volume, .. }, Action::AwaitClaims { .. }] = &actions[..] else {
             panic!("{actions:?}")
         };
         assert_eq!(volume["spec"]["claimRef"]["uid"], "uid-c");
@@ -329,7 +341,7 @@ mod tests {
 
     #[test]
     fn a_provisioner_is_told_the_node() {
-        let bench = Bench::new(waiting(), vec![], "x/y");
+        let bench = Fixture::new(waiting(), vec![], "x/y");
         let (node, actions) = bench.run().unwrap();
         let [Action::SelectNode { node: told, .. }, Action::AwaitClaims { .. }] = &actions[..] else {
             panic!("{actions:?}")
@@ -337,8 +349,8 @@ mod tests {
         assert_eq!(*told, node);
         let mut selected = waiting();
         selected.metadata.annotations = Some([(SELECTED_NODE.to_owned(), "b".to_owned())].into());
-        assert_eq!(Bench::new(selected, vec![], "x/y").run().unwrap().0, "b");
-        assert!(Bench::new(waiting(), vec![], NOBODY).run().is_err());
+        assert_eq!(Fixture::new(selected, vec![], "x/y").run().unwrap().0, "b");
+        assert!(Fixture::new(waiting(), vec![], NO_PROVISIONER).run().is_err());
     }
 
     #[test]
@@ -347,7 +359,7 @@ mod tests {
             let mut claim = waiting();
             let requests = json!({"requests": {"storage": size}});
             claim.spec.as_mut().unwrap().resources = serde_json::from_value(requests).unwrap();
-            Bench::new(claim, vec![], local_path::PROVISIONER).run()
+            Fixture::new(claim, vec![], local_path::PROVISIONER).run()
         };
         assert!(of("9Gi").is_ok());
         assert!(of("11Gi").unwrap_err().contains("2 node(s) did not have enough free storage"));

@@ -8,7 +8,7 @@ use crate::scheduler::framework::{
 };
 use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
-use crate::storage::claim::of_pod;
+use crate::storage::claim::pod_claim_names;
 
 const NAME: &str = "VolumeRestrictions";
 const IN_USE: &str =
@@ -37,7 +37,7 @@ impl Plugin for VolumeRestrictions {
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         let ClusterEvent::PodLeft(gone) = event else { return false };
         gone.namespace() == pod.namespace()
-            && of_pod(&gone.pod).any(|one| of_pod(&pod.pod).any(|own| own == one))
+            && pod_claim_names(&gone.pod).any(|one| pod_claim_names(&pod.pod).any(|own| own == one))
     }
 }
 
@@ -53,13 +53,13 @@ impl PreFilter for VolumeRestrictions {
             let spec = claim.and_then(|claim| claim.spec.as_ref());
             spec.is_some_and(|spec| spec.access_modes.iter().flatten().any(|mode| mode == "ReadWriteOncePod"))
         };
-        let exclusive: BTreeSet<String> = of_pod(&pod.pod).filter(is_exclusive).collect();
+        let exclusive: BTreeSet<String> = pod_claim_names(&pod.pod).filter(is_exclusive).collect();
         if exclusive.is_empty() {
             return Ok(PreFiltered::Skip);
         }
         // Whoever has it may be on any node.
-        let elsewhere = cluster.nodes_from(0).any(|node| has_one_of(node, pod, &exclusive));
-        if !elsewhere {
+        let in_use = cluster.nodes_from(0).any(|node| uses_any_claim(node, pod, &exclusive));
+        if !in_use {
             return Ok(PreFiltered::Skip);
         }
         state.write(NAME, Exclusive(exclusive));
@@ -70,16 +70,16 @@ impl PreFilter for VolumeRestrictions {
 impl Filter for VolumeRestrictions {
     fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         match state.read::<Exclusive>(NAME) {
-            Some(Exclusive(claims)) if has_one_of(node, pod, claims) => Err(Rejection::new(NAME, IN_USE)),
+            Some(Exclusive(claims)) if uses_any_claim(node, pod, claims) => Err(Rejection::new(NAME, IN_USE)),
             Some(_) => Err(Rejection::unresolvable(NAME, IN_USE)),
             None => Ok(()),
         }
     }
 }
 
-fn has_one_of(node: &NodeInfo, pod: &PodInfo, claims: &BTreeSet<String>) -> bool {
+fn uses_any_claim(node: &NodeInfo, pod: &PodInfo, claims: &BTreeSet<String>) -> bool {
     let mut others = node.pods().filter(|other| other.namespace() == pod.namespace() && other.uid != pod.uid);
-    others.any(|other| of_pod(&other.pod).any(|name| claims.contains(&name)))
+    others.any(|other| pod_claim_names(&other.pod).any(|name| claims.contains(&name)))
 }
 
 #[cfg(test)]

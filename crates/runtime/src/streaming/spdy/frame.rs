@@ -10,13 +10,13 @@ use bytes::{Buf, Bytes};
 
 use super::headers::Writer;
 
-pub(super) const HEAD_BYTES: usize = 8;
+pub(super) const HEADER_BYTES: usize = 8;
 /// Largest control frame: a header block that may not be larger itself, and some numbers.
 const CONTROL_BYTES_MAX: usize = 80 << 10;
 const VERSION: u16 = 3;
-const LAST: u8 = 1;
+const FLAG_FIN: u8 = 1;
 /// A stream that was not looked at.
-pub(super) const REFUSED: u32 = 3;
+pub(super) const REFUSED_STREAM: u32 = 3;
 
 const SYN_STREAM: u16 = 1;
 const SYN_REPLY: u16 = 2;
@@ -26,43 +26,43 @@ const HEADERS: u16 = 8;
 
 /// A frame that cannot be read.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub(crate) enum BrokenFrame {
+pub(crate) enum FrameError {
     #[error("a control frame has {0} bytes")]
     TooLarge(usize),
     #[error("a control frame of type {0} is cut off")]
-    CutOff(u16),
+    Truncated(u16),
 }
 
 /// The first bytes of a frame.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Head {
+pub(super) enum FrameHeader {
     Data { stream: u32, is_last: bool, length: usize },
     Control { kind: u16, flags: u8, length: usize },
 }
 
-impl Head {
-    pub(super) fn parse(bytes: [u8; HEAD_BYTES]) -> Self {
+impl FrameHeader {
+    pub(super) fn parse(bytes: [u8; HEADER_BYTES]) -> Self {
         let mut bytes = &bytes[..];
         let (first, second) = (bytes.get_u32(), bytes.get_u32());
         let (flags, length) = ((second >> 24) as u8, (second & 0xff_ffff) as usize);
         match first >> 31 {
-            0 => Self::Data { stream: first, is_last: flags & LAST != 0, length },
+            0 => Self::Data { stream: first, is_last: flags & FLAG_FIN != 0, length },
             _ => Self::Control { kind: first as u16, flags, length },
         }
     }
 }
 
 /// Checks the length of a control frame before room is made for it.
-pub(super) fn control_length(length: usize) -> Result<usize, BrokenFrame> {
-    if length > CONTROL_BYTES_MAX { Err(BrokenFrame::TooLarge(length)) } else { Ok(length) }
+pub(super) fn control_length(length: usize) -> Result<usize, FrameError> {
+    if length > CONTROL_BYTES_MAX { Err(FrameError::TooLarge(length)) } else { Ok(length) }
 }
 
 /// What is about streams, or about the connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Control {
-    Open { stream: u32, is_last: bool, block: Bytes },
-    Reply { stream: u32 },
-    Reset { stream: u32, status: u32 },
+    SynStream { stream: u32, is_last: bool, block: Bytes },
+    SynReply { stream: u32 },
+    RstStream { stream: u32, status: u32 },
     Ping(u32),
     Headers { block: Bytes },
 }
@@ -72,7 +72,7 @@ impl Control {
     ///
     /// # Errors
     /// [`BrokenFrame::CutOff`].
-    pub(super) fn parse(kind: u16, flags: u8, mut content: Bytes) -> Result<Option<Self>, BrokenFrame> {
+    pub(super) fn parse(kind: u16, flags: u8, mut content: Bytes) -> Result<Option<Self>, FrameError> {
         let needed = match kind {
             SYN_STREAM => 10,
             RST_STREAM => 8,
@@ -80,7 +80,7 @@ impl Control {
             _ => return Ok(None),
         };
         if content.len() < needed {
-            return Err(BrokenFrame::CutOff(kind));
+            return Err(FrameError::Truncated(kind));
         }
         let number = content.get_u32();
         let stream = number & 0x7fff_ffff;
@@ -88,9 +88,9 @@ impl Control {
             SYN_STREAM => {
                 // The stream it belongs to, priority and credential slot.
                 content.advance(6);
-                Self::Open { stream, is_last: flags & LAST != 0, block: content }
+                Self::SynStream { stream, is_last: flags & FLAG_FIN != 0, block: content }
             }
-            RST_STREAM => Self::Reset { stream, status: content.get_u32() },
+            RST_STREAM => Self::RstStream { stream, status: content.get_u32() },
             PING => Self::Ping(number),
             _ => Self::Headers { block: content },
         }))
@@ -99,30 +99,30 @@ impl Control {
     /// Appends the frame.
     pub(super) fn write(&self, blocks: &mut Writer, out: &mut Vec<u8>) {
         let (kind, content) = match self {
-            Self::Reply { stream } => {
+            Self::SynReply { stream } => {
                 let mut content = stream.to_be_bytes().to_vec();
                 content.extend(blocks.write(&[]));
                 (SYN_REPLY, content)
             }
-            Self::Reset { stream, status } => {
+            Self::RstStream { stream, status } => {
                 (RST_STREAM, [stream.to_be_bytes(), status.to_be_bytes()].concat())
             }
             Self::Ping(id) => (PING, id.to_be_bytes().to_vec()),
             // A server opens no streams and adds no headers.
-            Self::Open { .. } | Self::Headers { .. } => return,
+            Self::SynStream { .. } | Self::Headers { .. } => return,
         };
-        head(u32::from(0x8000 | VERSION) << 16 | u32::from(kind), 0, content.len(), out);
+        write_header(u32::from(0x8000 | VERSION) << 16 | u32::from(kind), 0, content.len(), out);
         out.extend_from_slice(&content);
     }
 }
 
-fn head(first: u32, flags: u8, length: usize, out: &mut Vec<u8>) {
+fn write_header(first: u32, flags: u8, length: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&first.to_be_bytes());
     out.extend_from_slice(&(u32::from(flags) << 24 | length as u32).to_be_bytes());
 }
 
 /// Appends a data frame.
-pub(super) fn data(stream: u32, content: &[u8], is_last: bool, out: &mut Vec<u8>) {
-    head(stream, if is_last { LAST } else { 0 }, content.len(), out);
+pub(super) fn write_data(stream: u32, content: &[u8], is_last: bool, out: &mut Vec<u8>) {
+    write_header(stream, if is_last { FLAG_FIN } else { 0 }, content.len(), out);
     out.extend_from_slice(content);
 }

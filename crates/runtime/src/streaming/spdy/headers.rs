@@ -29,7 +29,7 @@ const TEXT: &str = "100101201202205206300302303304305306307402405406407408409410
 
 static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut dictionary = Vec::new();
-    WORDS.split('|').for_each(|word| write(&mut dictionary, word));
+    WORDS.split('|').for_each(|word| write_string(&mut dictionary, word));
     dictionary.extend_from_slice(TEXT.as_bytes());
     dictionary
 });
@@ -37,12 +37,12 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
 /// A block cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error("a header block is broken: {0}")]
-pub(crate) struct BrokenBlock(&'static str);
+pub(crate) struct HeaderBlockError(&'static str);
 
 /// The headers of a stream; names are in lower case.
 pub(crate) type Headers = Vec<(String, String)>;
 
-fn write(block: &mut Vec<u8>, text: &str) {
+fn write_string(block: &mut Vec<u8>, text: &str) {
     block.extend_from_slice(&(text.len() as u32).to_be_bytes());
     block.extend_from_slice(text.as_bytes());
 }
@@ -59,43 +59,43 @@ impl Reader {
     ///
     /// # Errors
     /// [`BrokenBlock`]; no later block can be read then.
-    pub(crate) fn read(&mut self, block: &[u8]) -> Result<Headers, BrokenBlock> {
+    pub(crate) fn read(&mut self, block: &[u8]) -> Result<Headers, HeaderBlockError> {
         parse(&self.inflate(block)?)
     }
 
-    fn inflate(&mut self, block: &[u8]) -> Result<Vec<u8>, BrokenBlock> {
+    fn inflate(&mut self, block: &[u8]) -> Result<Vec<u8>, HeaderBlockError> {
         let begin = self.0.total_in();
         // More room than a block may fill: one that fills it is too large.
         let mut out = Vec::with_capacity(BLOCK_BYTES_MAX + 1);
         let mut inflated = self.0.decompress_vec(block, &mut out, FlushDecompress::Sync);
         if inflated.as_ref().is_err_and(|error| error.needs_dictionary().is_some()) {
-            self.0.set_dictionary(&DICTIONARY).map_err(|_| BrokenBlock("of another dictionary"))?;
+            self.0.set_dictionary(&DICTIONARY).map_err(|_| HeaderBlockError("of another dictionary"))?;
             let done = usize::try_from(self.0.total_in() - begin).unwrap_or(usize::MAX);
             let rest = block.get(done..).unwrap_or_default();
             inflated = self.0.decompress_vec(rest, &mut out, FlushDecompress::Sync);
         }
-        inflated.map_err(|_| BrokenBlock("not compressed by zlib"))?;
-        if out.len() > BLOCK_BYTES_MAX { Err(BrokenBlock("too large")) } else { Ok(out) }
+        inflated.map_err(|_| HeaderBlockError("not compressed by zlib"))?;
+        if out.len() > BLOCK_BYTES_MAX { Err(HeaderBlockError("too large")) } else { Ok(out) }
     }
 }
 
-fn parse(mut block: &[u8]) -> Result<Headers, BrokenBlock> {
-    let count = number(&mut block)?;
+fn parse(mut block: &[u8]) -> Result<Headers, HeaderBlockError> {
+    let count = read_u32(&mut block)?;
     if count > HEADERS_MAX {
-        return Err(BrokenBlock("of too many headers"));
+        return Err(HeaderBlockError("of too many headers"));
     }
-    (0..count).map(|_| Ok((text(&mut block)?, text(&mut block)?))).collect()
+    (0..count).map(|_| Ok((read_string(&mut block)?, read_string(&mut block)?))).collect()
 }
 
-fn number(block: &mut &[u8]) -> Result<usize, BrokenBlock> {
-    let (number, rest) = block.split_first_chunk().ok_or(BrokenBlock("cut off"))?;
+fn read_u32(block: &mut &[u8]) -> Result<usize, HeaderBlockError> {
+    let (number, rest) = block.split_first_chunk().ok_or(HeaderBlockError("cut off"))?;
     *block = rest;
     Ok(u32::from_be_bytes(*number) as usize)
 }
 
-fn text(block: &mut &[u8]) -> Result<String, BrokenBlock> {
-    let length = number(block)?;
-    let (text, rest) = block.split_at_checked(length).ok_or(BrokenBlock("cut off"))?;
+fn read_string(block: &mut &[u8]) -> Result<String, HeaderBlockError> {
+    let length = read_u32(block)?;
+    let (text, rest) = block.split_at_checked(length).ok_or(HeaderBlockError("cut off"))?;
     *block = rest;
     Ok(String::from_utf8_lossy(text).into_owned())
 }
@@ -115,8 +115,8 @@ impl Writer {
     pub(crate) fn write(&mut self, headers: &[(&str, &str)]) -> Vec<u8> {
         let mut block = (headers.len() as u32).to_be_bytes().to_vec();
         for (name, value) in headers {
-            write(&mut block, name);
-            write(&mut block, value);
+            write_string(&mut block, name);
+            write_string(&mut block, value);
         }
         // Incompressible bytes grow by less than this.
         let mut out = Vec::with_capacity(2 * block.len() + 64);

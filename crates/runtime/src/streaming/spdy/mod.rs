@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use super::channel::{ChannelChunk, LINGER_MAX, Output, queue};
 use crate::stdio::Pipe;
-use frame::{Control, Head};
+use frame::{Control, FrameHeader};
 pub(super) use headers::Headers;
 
 /// Streams of one connection at a time; the next is refused.
@@ -26,14 +26,14 @@ const STREAMS_MAX: usize = 1024;
 /// New streams that wait to be taken up, and answers of the connection itself that wait to be sent.
 const QUEUE_MAX: usize = 64;
 /// Bytes of one piece of a frame's content.
-const PIECE_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 
 /// The streams of a connection, as the client opens them. The connection lasts as long as this or a
 /// stream does.
 #[derive(Debug)]
 pub(super) struct Streams {
     opened: mpsc::Receiver<Stream>,
-    _pieces: mpsc::Sender<ChannelChunk>,
+    _chunks: mpsc::Sender<ChannelChunk>,
 }
 
 impl Streams {
@@ -71,9 +71,9 @@ pub(super) enum ConnectionError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Frame(#[from] frame::BrokenFrame),
+    Frame(#[from] frame::FrameError),
     #[error(transparent)]
-    Block(#[from] headers::BrokenBlock),
+    Block(#[from] headers::HeaderBlockError),
 }
 
 /// Serves a connection: the streams that the client opens, and the work that carries all of them.
@@ -84,54 +84,56 @@ pub(super) fn serve<T: AsyncRead + AsyncWrite + Send + 'static>(
     io: T,
 ) -> (Streams, impl Future<Output = Result<(), ConnectionError>> + Send) {
     let (opened, streams) = mpsc::channel(QUEUE_MAX);
-    let (answer, answers) = mpsc::channel(QUEUE_MAX);
-    let (pieces, queued) = queue();
-    let weak = pieces.downgrade();
-    let work = async move {
+    let (reply, replies) = mpsc::channel(QUEUE_MAX);
+    let (chunks, queued) = queue();
+    let weak = chunks.downgrade();
+    let driver = async move {
         let (from, mut to) = tokio::io::split(io);
         let blocks = headers::Reader::new();
-        let reader = Reader { from, opened, answer, pieces: weak, inputs: HashMap::new(), blocks };
+        let reader = Reader { from, opened, reply, chunks: weak, inputs: HashMap::new(), blocks };
         let mut reading = pin!(reader.run());
         tokio::select! {
             read = &mut reading => return read,
-            written = write(&mut to, answers, queued) => written?,
+            written = write(&mut to, replies, queued) => written?,
         }
         tokio::time::timeout(LINGER_MAX, reading).await.unwrap_or(Ok(()))
     };
-    (Streams { opened: streams, _pieces: pieces }, work)
+    (Streams { opened: streams, _chunks: chunks }, driver)
 }
 
 struct Reader<R> {
     from: R,
     opened: mpsc::Sender<Stream>,
-    answer: mpsc::Sender<Control>,
-    pieces: mpsc::WeakSender<ChannelChunk>,
+    reply: mpsc::Sender<Control>,
+    chunks: mpsc::WeakSender<ChannelChunk>,
     inputs: HashMap<u32, Pipe>,
     blocks: headers::Reader,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
     async fn run(mut self) -> Result<(), ConnectionError> {
-        let outcome = self.frames().await;
+        let outcome = self.read_frames().await;
         self.inputs.values().for_each(Pipe::finish);
         outcome
     }
 
-    async fn frames(&mut self) -> Result<(), ConnectionError> {
+    async fn read_frames(&mut self) -> Result<(), ConnectionError> {
         loop {
-            let mut head = [0; frame::HEAD_BYTES];
-            match self.from.read_exact(&mut head).await {
+            let mut header = [0; frame::HEADER_BYTES];
+            match self.from.read_exact(&mut header).await {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
                 read => read?,
             };
-            match Head::parse(head) {
-                Head::Data { stream, is_last, length } => self.data(stream, is_last, length).await?,
-                Head::Control { kind, flags, length } => {
+            match FrameHeader::parse(header) {
+                FrameHeader::Data { stream, is_last, length } => {
+                    self.read_data(stream, is_last, length).await?
+                }
+                FrameHeader::Control { kind, flags, length } => {
                     let length = frame::control_length(length)?;
                     let mut content = vec![0; length];
                     self.from.read_exact(&mut content).await?;
                     let Some(control) = Control::parse(kind, flags, content.into())? else { continue };
-                    if !self.control(control).await? {
+                    if !self.handle_control(control).await? {
                         return Ok(());
                     }
                 }
@@ -140,14 +142,19 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     /// Content of a stream, however long; of one that is unknown or not read any more it is dropped.
-    async fn data(&mut self, stream: u32, is_last: bool, mut length: usize) -> Result<(), ConnectionError> {
+    async fn read_data(
+        &mut self,
+        stream: u32,
+        is_last: bool,
+        mut length: usize,
+    ) -> Result<(), ConnectionError> {
         let input = self.inputs.get(&stream).cloned();
         while length > 0 {
-            let mut piece = BytesMut::zeroed(length.min(PIECE_BYTES));
-            self.from.read_exact(&mut piece).await?;
-            length -= piece.len();
+            let mut chunk = BytesMut::zeroed(length.min(CHUNK_BYTES));
+            self.from.read_exact(&mut chunk).await?;
+            length -= chunk.len();
             if let Some(input) = &input {
-                let _ = input.send(piece.freeze()).await;
+                let _ = input.send(chunk.freeze()).await;
             }
         }
         if is_last && let Some(input) = self.inputs.remove(&stream) {
@@ -157,44 +164,48 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     /// False when the connection is over.
-    async fn control(&mut self, control: Control) -> Result<bool, ConnectionError> {
+    async fn handle_control(&mut self, control: Control) -> Result<bool, ConnectionError> {
         match control {
-            Control::Open { stream, is_last, block } => {
+            Control::SynStream { stream, is_last, block } => {
                 // Read in any case: later blocks build on it.
                 let headers = self.blocks.read(&block)?;
-                return Ok(self.open(stream, is_last, headers).await);
+                return Ok(self.accept_stream(stream, is_last, headers).await);
             }
             Control::Headers { block, .. } => {
                 self.blocks.read(&block)?;
             }
-            Control::Reset { stream, .. } => {
+            Control::RstStream { stream, .. } => {
                 if let Some(input) = self.inputs.remove(&stream) {
                     input.finish();
                 }
             }
             // The client's pings have odd numbers.
-            Control::Ping(id) if id % 2 == 1 => return Ok(self.answer.send(control).await.is_ok()),
-            Control::Ping(_) | Control::Reply { .. } => {}
+            Control::Ping(id) if id % 2 == 1 => return Ok(self.reply.send(control).await.is_ok()),
+            Control::Ping(_) | Control::SynReply { .. } => {}
         }
         Ok(true)
     }
 
-    async fn open(&mut self, id: u32, is_last: bool, headers: Headers) -> bool {
+    async fn accept_stream(&mut self, id: u32, is_last: bool, headers: Headers) -> bool {
         // Those whose reader has gone count no more.
         self.inputs.retain(|_, input| input.writable_bytes().is_ok());
-        let is_wanted = !self.opened.is_closed() && self.inputs.len() < STREAMS_MAX;
-        let pieces = self.pieces.upgrade().filter(|_| is_wanted && !self.inputs.contains_key(&id));
-        let Some(pieces) = pieces else {
-            return self.answer.send(Control::Reset { stream: id, status: frame::REFUSED }).await.is_ok();
+        let is_accepting = !self.opened.is_closed() && self.inputs.len() < STREAMS_MAX;
+        let chunks = self.chunks.upgrade().filter(|_| is_accepting && !self.inputs.contains_key(&id));
+        let Some(chunks) = chunks else {
+            return self
+                .reply
+                .send(Control::RstStream { stream: id, status: frame::REFUSED_STREAM })
+                .await
+                .is_ok();
         };
         let input = Pipe::default();
         match is_last {
             true => input.finish(),
             false => drop(self.inputs.insert(id, input.clone())),
         }
-        let replied = self.answer.send(Control::Reply { stream: id }).await.is_ok();
+        let replied = self.reply.send(Control::SynReply { stream: id }).await.is_ok();
         // Whoever has stopped looking for streams since drops it.
-        let _ = self.opened.send(Stream { headers, input, output: Output::new(id, pieces) }).await;
+        let _ = self.opened.send(Stream { headers, input, output: Output::new(id, chunks) }).await;
         replied
     }
 }
@@ -202,18 +213,18 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 /// Sends answers first, so that a stream's reply is before its content.
 async fn write<W: AsyncWrite + Unpin>(
     to: &mut W,
-    mut answers: mpsc::Receiver<Control>,
-    mut pieces: mpsc::Receiver<ChannelChunk>,
+    mut replies: mpsc::Receiver<Control>,
+    mut chunks: mpsc::Receiver<ChannelChunk>,
 ) -> io::Result<()> {
     let mut blocks = headers::Writer::new();
-    let mut frame = Vec::with_capacity(PIECE_BYTES + frame::HEAD_BYTES);
+    let mut frame = Vec::with_capacity(CHUNK_BYTES + frame::HEADER_BYTES);
     loop {
         frame.clear();
         tokio::select! {
             biased;
-            Some(control) = answers.recv() => control.write(&mut blocks, &mut frame),
-            piece = pieces.recv() => match piece {
-                Some(ChannelChunk { channel, bytes, is_last }) => frame::data(channel, &bytes, is_last, &mut frame),
+            Some(control) = replies.recv() => control.write(&mut blocks, &mut frame),
+            chunk = chunks.recv() => match chunk {
+                Some(ChannelChunk { channel, bytes, is_last }) => frame::write_data(channel, &bytes, is_last, &mut frame),
                 None => return Ok(()),
             },
         }

@@ -22,15 +22,15 @@ impl Client {
 
     async fn send(&mut self, stream: u32, content: &[u8], is_last: bool) {
         let mut frame = Vec::new();
-        frame::data(stream, content, is_last, &mut frame);
+        frame::write_data(stream, content, is_last, &mut frame);
         self.io.write_all(&frame).await.unwrap();
     }
 
-    async fn receive(&mut self) -> (Head, Bytes) {
-        let mut head = [0; frame::HEAD_BYTES];
+    async fn receive(&mut self) -> (FrameHeader, Bytes) {
+        let mut head = [0; frame::HEADER_BYTES];
         self.io.read_exact(&mut head).await.unwrap();
-        let head = Head::parse(head);
-        let (Head::Data { length, .. } | Head::Control { length, .. }) = head;
+        let head = FrameHeader::parse(head);
+        let (FrameHeader::Data { length, .. } | FrameHeader::Control { length, .. }) = head;
         let mut content = vec![0; length];
         self.io.read_exact(&mut content).await.unwrap();
         (head, content.into())
@@ -40,21 +40,21 @@ impl Client {
 pub(in crate::streaming) fn connect()
 -> (Client, Streams, tokio::task::JoinHandle<Result<(), ConnectionError>>) {
     let (near, far) = tokio::io::duplex(256);
-    let (streams, work) = serve(far);
-    (Client { io: near, blocks: headers::Writer::new() }, streams, tokio::spawn(work))
+    let (streams, driver) = serve(far);
+    (Client { io: near, blocks: headers::Writer::new() }, streams, tokio::spawn(driver))
 }
 
 #[tokio::test]
 async fn a_stream_in_both_directions() {
-    let (mut client, mut streams, work) = connect();
+    let (mut client, mut streams, driver) = connect();
     client.open(1, &[("streamtype", "data"), ("port", "80")]).await;
     let stream = streams.next().await.unwrap();
     assert_eq!((stream.header("streamtype"), stream.header("port"), stream.header("x")), ("data", "80", ""));
     let (head, _) = client.receive().await;
-    assert!(matches!(head, Head::Control { kind: 2, .. }), "{head:?}");
+    assert!(matches!(head, FrameHeader::Control { kind: 2, .. }), "{head:?}");
 
     // Longer than one piece, and than what is on its way at a time.
-    let long = vec![7; 3 * PIECE_BYTES + 5];
+    let long = vec![7; 3 * CHUNK_BYTES + 5];
     let read = async {
         let mut all = Vec::new();
         while let Some(bytes) = stream.input.recv(usize::MAX).await {
@@ -69,23 +69,23 @@ async fn a_stream_in_both_directions() {
     stream.output.finish("").await;
     assert_eq!(
         client.receive().await,
-        (Head::Data { stream: 1, is_last: false, length: 6 }, "answer".into())
+        (FrameHeader::Data { stream: 1, is_last: false, length: 6 }, "answer".into())
     );
-    assert_eq!(client.receive().await.0, Head::Data { stream: 1, is_last: true, length: 0 });
+    assert_eq!(client.receive().await.0, FrameHeader::Data { stream: 1, is_last: true, length: 0 });
 
     drop((stream, streams));
     assert_eq!(client.io.read(&mut [0]).await.unwrap(), 0, "hung up when nothing is left to do");
     drop(client);
-    work.await.unwrap().unwrap();
+    driver.await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn pings_are_answered_and_streams_that_nobody_wants_refused() {
-    let (mut client, mut streams, work) = connect();
+    let (mut client, mut streams, driver) = connect();
     client.io.write_all(&[0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 9]).await.unwrap();
     assert_eq!(
         client.receive().await,
-        (Head::Control { kind: 6, flags: 0, length: 4 }, vec![0, 0, 0, 9].into())
+        (FrameHeader::Control { kind: 6, flags: 0, length: 4 }, vec![0, 0, 0, 9].into())
     );
     client.open(1, &[]).await;
     let stream = streams.next().await.unwrap();
@@ -96,15 +96,15 @@ async fn pings_are_answered_and_streams_that_nobody_wants_refused() {
     // The client hangs up, which is the end of all input.
     drop(client);
     assert_eq!(stream.input.recv(1).await, None);
-    work.await.unwrap().unwrap();
+    driver.await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn broken_frames_end_the_connection() {
     for bytes in [&[0x80, 3, 0, 1, 0, 255, 255, 255][..], &[0x80, 3, 0, 6, 0, 0, 0, 1, 0]] {
-        let (mut client, streams, work) = connect();
+        let (mut client, streams, driver) = connect();
         client.io.write_all(bytes).await.unwrap();
-        assert!(matches!(work.await.unwrap(), Err(ConnectionError::Frame(_))));
+        assert!(matches!(driver.await.unwrap(), Err(ConnectionError::Frame(_))));
         drop(streams);
     }
 }

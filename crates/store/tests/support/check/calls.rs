@@ -6,50 +6,60 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coracle_store::{Event, EventKind, KeyValue};
 
-use super::{Broken, Findings, Truth};
+use super::{Findings, Truth, ViolationKind};
 use crate::support::history::{Act, Call, History, Outcome};
 
 pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
     let owners = owners(history, truth, findings);
     for call in &history.calls {
-        if let Outcome::Done { revision, took, seen } = &call.outcome {
-            done(call, *revision, *took, seen, truth, findings);
+        if let Outcome::Done { revision, changed, seen } = &call.outcome {
+            check_response(call, *revision, *changed, seen, truth, findings);
         }
-        if let Some(revision) = call.took()
+        if let Some(revision) = call.written_revision()
             && truth.has(revision)
-            && !as_asked(call, &events(history, revision))
+            && !matches_call(call, &events(history, revision))
         {
             let found = events(history, revision);
-            findings
-                .add(Broken::LostWrite, format!("{call:?} is not what revision {revision} did: {found:?}"));
+            findings.add(
+                ViolationKind::LostWrite,
+                format!("{call:?} is not what revision {revision} did: {found:?}"),
+            );
         }
     }
     explain(history, truth, &owners, findings);
 }
 
 fn events(history: &History, revision: i64) -> Vec<Event> {
-    history.revisions.get(&revision).map(|told| told.events.clone()).unwrap_or_default()
+    history.revisions.get(&revision).map(|reported| reported.events.clone()).unwrap_or_default()
 }
 
 /// Which acknowledged call has which revision.
 fn owners<'a>(history: &'a History, truth: &Truth, findings: &mut Findings) -> BTreeMap<i64, &'a Call> {
     let mut owners: BTreeMap<i64, &Call> = BTreeMap::new();
     for call in &history.calls {
-        let Some(revision) = call.took() else { continue };
+        let Some(revision) = call.written_revision() else { continue };
         if !truth.has(revision) {
-            findings.add(Broken::LostWrite, format!("no revision {revision}: {call:?}"));
+            findings.add(ViolationKind::LostWrite, format!("no revision {revision}: {call:?}"));
         }
         if let Some(other) = owners.insert(revision, call) {
-            findings.add(Broken::RepeatedRevision, format!("revision {revision}: {other:?} and {call:?}"));
+            findings
+                .add(ViolationKind::RepeatedRevision, format!("revision {revision}: {other:?} and {call:?}"));
         }
     }
     owners
 }
 
 /// An answer against the state at its revision.
-fn done(call: &Call, revision: i64, took: bool, seen: &[KeyValue], truth: &Truth, findings: &mut Findings) {
-    let mut wrong = |why: &str| findings.add(Broken::WrongRead, format!("{why}: {call:?}"));
-    if !took && revision > 0 && !truth.has(revision) {
+fn check_response(
+    call: &Call,
+    revision: i64,
+    changed: bool,
+    seen: &[KeyValue],
+    truth: &Truth,
+    findings: &mut Findings,
+) {
+    let mut wrong = |reason: &str| findings.add(ViolationKind::WrongRead, format!("{reason}: {call:?}"));
+    if !changed && revision > 0 && !truth.has(revision) {
         return wrong("no such revision");
     }
     match &call.act {
@@ -61,15 +71,15 @@ fn done(call: &Call, revision: i64, took: bool, seen: &[KeyValue], truth: &Truth
         }
         Act::Swap { key, expect, .. } => {
             // A comparison that held was judged just before its own write.
-            let held = truth.at(if took { revision - 1 } else { revision }).get(key.as_bytes());
+            let held = truth.at(if changed { revision - 1 } else { revision }).get(key.as_bytes());
             let holds = held.map(|kv| kv.value.as_ref()) == expect.as_ref().map(|value| value.as_bytes());
-            if holds != took || (!took && held != seen.first()) {
+            if holds != changed || (!changed && held != seen.first()) {
                 wrong(&format!("there was {held:?}"));
             }
         }
         Act::Delete { key } => {
-            let held = truth.at(if took { revision - 1 } else { revision }).get(key.as_bytes());
-            if held != seen.first() || held.is_some() != took {
+            let held = truth.at(if changed { revision - 1 } else { revision }).get(key.as_bytes());
+            if held != seen.first() || held.is_some() != changed {
                 wrong(&format!("there was {held:?}"));
             }
         }
@@ -78,7 +88,7 @@ fn done(call: &Call, revision: i64, took: bool, seen: &[KeyValue], truth: &Truth
 }
 
 /// Whether a revision did what the call asked for.
-fn as_asked(call: &Call, events: &[Event]) -> bool {
+fn matches_call(call: &Call, events: &[Event]) -> bool {
     let put = |event: &Event, key: &str, value: &str, lease: i64| {
         event.kind == EventKind::Put
             && event.kv.key == key.as_bytes()
@@ -112,40 +122,43 @@ fn explain(history: &History, truth: &Truth, owners: &BTreeMap<i64, &Call>, find
     let by_value: BTreeMap<&str, &Call> =
         history.calls.iter().filter_map(|call| Some((call.value()?, call))).collect();
     let mut used: BTreeSet<u64> = BTreeSet::new();
-    for (revision, told) in history.revisions.iter().filter(|(revision, _)| !owners.contains_key(revision)) {
-        if !truth.has(*revision) || ends_lease(&told.events, truth, *revision).is_some() {
+    for (revision, reported) in
+        history.revisions.iter().filter(|(revision, _)| !owners.contains_key(revision))
+    {
+        if !truth.has(*revision) || ends_lease(&reported.events, truth, *revision).is_some() {
             continue;
         }
         let value =
-            told.events.iter().find(|event| event.kind == EventKind::Put).map(|event| &event.kv.value);
+            reported.events.iter().find(|event| event.kind == EventKind::Put).map(|event| &event.kv.value);
         let call = match value {
             Some(value) => std::str::from_utf8(value).ok().and_then(|value| by_value.get(value).copied()),
             None => history.calls.iter().find(|call| {
                 call.outcome == Outcome::Unknown
-                    && call.begin < told.seen
+                    && call.begin < reported.seen
                     && !used.contains(&call.begin)
-                    && as_asked(call, &told.events)
+                    && matches_call(call, &reported.events)
             }),
         };
         let Some(call) = call else {
-            findings.add(Broken::Unasked, format!("revision {revision}: {:?}", told.events));
+            findings.add(ViolationKind::Unasked, format!("revision {revision}: {:?}", reported.events));
             continue;
         };
-        if let Some(other) = call.took() {
+        if let Some(other) = call.written_revision() {
             let what = format!("revision {revision} repeats {other}: {call:?}");
-            findings.add(Broken::RepeatedRevision, what);
-        } else if call.outcome != Outcome::Unknown || call.begin > told.seen {
+            findings.add(ViolationKind::RepeatedRevision, what);
+        } else if call.outcome != Outcome::Unknown || call.begin > reported.seen {
             findings.add(
-                Broken::Unasked,
+                ViolationKind::Unasked,
                 format!("revision {revision}, refused or before it was asked for: {call:?}"),
             );
-        } else if !as_asked(call, &told.events) {
+        } else if !matches_call(call, &reported.events) {
             findings.add(
-                Broken::Unasked,
-                format!("revision {revision} did half of it: {call:?}, {:?}", told.events),
+                ViolationKind::Unasked,
+                format!("revision {revision} did half of it: {call:?}, {:?}", reported.events),
             );
         } else if !used.insert(call.begin) {
-            findings.add(Broken::RepeatedRevision, format!("revision {revision} did it again: {call:?}"));
+            findings
+                .add(ViolationKind::RepeatedRevision, format!("revision {revision} did it again: {call:?}"));
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use coracle_store::Error;
 
-use super::{Broken, Findings, Truth, calls::ends_lease};
+use super::{Findings, Truth, ViolationKind, calls::ends_lease};
 use crate::support::history::{Act, Call, Clocks, History, Outcome, Tick};
 
 /// What is known of a lease.
@@ -23,14 +23,16 @@ struct Lease<'a> {
 
 pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
     let leases = leases(history);
-    for (revision, told) in &history.revisions {
-        if let Some(id) = ends_lease(&told.events, truth, *revision)
+    for (revision, reported) in &history.revisions {
+        if let Some(id) = ends_lease(&reported.events, truth, *revision)
             && let Some(lease) = leases.get(&id)
-            && !asked_to_delete(history, &told.events, told.seen)
-            && is_early(lease, told.seen, &told.clocks)
+            && !asked_to_delete(history, &reported.events, reported.seen)
+            && is_early(lease, reported.seen, &reported.clocks)
         {
-            findings
-                .add(Broken::EarlyLeaseEnd, format!("lease {id} at revision {revision}, {:?}", told.clocks));
+            findings.add(
+                ViolationKind::EarlyLeaseEnd,
+                format!("lease {id} at revision {revision}, {:?}", reported.clocks),
+            );
         }
     }
     for call in &history.calls {
@@ -44,12 +46,12 @@ pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
             && lease.granted.end < call.begin
             && is_early(lease, call.end, &call.clocks_at_end)
         {
-            findings.add(Broken::EarlyLeaseEnd, format!("lease {id} is said to be over: {call:?}"));
+            findings.add(ViolationKind::EarlyLeaseEnd, format!("lease {id} is said to be over: {call:?}"));
         }
     }
-    whole(history, truth, findings);
+    check_no_leftovers(history, truth, findings);
     for id in &history.leases_left {
-        findings.add(Broken::HalfLeaseEnd, format!("lease {id} never ended"));
+        findings.add(ViolationKind::HalfLeaseEnd, format!("lease {id} never ended"));
     }
 }
 
@@ -101,11 +103,11 @@ fn asked_to_delete(history: &History, events: &[coracle_store::Event], seen: Tic
 }
 
 /// When everything ran out, no lease has left a key behind.
-fn whole(history: &History, truth: &Truth, findings: &mut Findings) {
+fn check_no_leftovers(history: &History, truth: &Truth, findings: &mut Findings) {
     if history.survivors.is_empty() {
         return;
     }
     for kv in truth.at(truth.newest()).values().filter(|kv| kv.lease != 0) {
-        findings.add(Broken::HalfLeaseEnd, format!("a key outlives its lease: {kv:?}"));
+        findings.add(ViolationKind::HalfLeaseEnd, format!("a key outlives its lease: {kv:?}"));
     }
 }

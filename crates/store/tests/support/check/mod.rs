@@ -22,7 +22,7 @@ pub(crate) use truth::Truth;
 
 /// Which promise was broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Broken {
+pub(crate) enum ViolationKind {
     /// Two members tell a revision differently.
     Diverged,
     /// A revision is missing, or its marks do not follow from what was before.
@@ -58,13 +58,13 @@ pub(crate) enum Broken {
 /// A broken promise, with the evidence.
 #[derive(Debug, Clone)]
 pub(crate) struct Violation {
-    pub(crate) broken: Broken,
-    pub(crate) what: String,
+    pub(crate) kind: ViolationKind,
+    pub(crate) evidence: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {}", self.broken, self.what)
+        write!(f, "{:?}: {}", self.kind, self.evidence)
     }
 }
 
@@ -75,8 +75,8 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    fn add(&mut self, broken: Broken, what: impl Into<String>) {
-        self.violations.push(Violation { broken, what: what.into() });
+    fn add(&mut self, kind: ViolationKind, evidence: impl Into<String>) {
+        self.violations.push(Violation { kind, evidence: evidence.into() });
     }
 }
 

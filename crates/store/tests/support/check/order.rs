@@ -3,43 +3,43 @@
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Findings, Truth};
-use crate::support::history::{Act, Call, History, Item, Outcome, Site, Tick};
+use super::{Findings, Truth, ViolationKind};
+use crate::support::history::{Act, Call, History, Incarnation, Item, Outcome, Tick};
 
 pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
-    let known = Known::new(history);
-    let wrote = begins_of_writes(history);
+    let observed = ObservedRevisions::new(history);
+    let wrote = write_start_ticks(history);
     for call in &history.calls {
-        let floor = known.before(call.begin);
-        refused(call, floor, truth, findings);
+        let floor = observed.before(call.begin);
+        check_rejection(call, floor, truth, findings);
         let Some(revision) = call.revision() else { continue };
         let serializable = matches!(call.act, Act::Read { serializable: true, .. });
-        if let Some(revision) = call.took() {
+        if let Some(revision) = call.written_revision() {
             if revision <= floor {
                 let what = format!("{call:?}, though {floor} was known before");
-                findings.add(Broken::OutOfOrder, what);
+                findings.add(ViolationKind::OutOfOrder, what);
             }
         } else if !serializable && revision < floor {
-            findings.add(Broken::StaleRead, format!("{call:?}, though {floor} was known before"));
+            findings.add(ViolationKind::StaleRead, format!("{call:?}, though {floor} was known before"));
         }
         if wrote.get(&revision).is_some_and(|begin| *begin > call.end) {
-            findings.add(Broken::StaleRead, format!("read from the future: {call:?}"));
+            findings.add(ViolationKind::StaleRead, format!("read from the future: {call:?}"));
         }
     }
-    unknown_writes(history, &known, findings);
+    unknown_writes(history, &observed, findings);
     monotonic(history, findings);
 }
 
 /// What had been seen at which time, by anybody.
-struct Known {
+struct ObservedRevisions {
     /// Tick and the newest revision known then.
     steps: Vec<(Tick, i64)>,
 }
 
-impl Known {
+impl ObservedRevisions {
     fn new(history: &History) -> Self {
         let answers = history.calls.iter().filter_map(|call| Some((call.end, call.revision()?)));
-        let revisions = history.revisions.iter().map(|(revision, told)| (told.seen, *revision));
+        let revisions = history.revisions.iter().map(|(revision, reported)| (reported.seen, *revision));
         let watched = history.watches.iter().flat_map(|watch| &watch.items).map(|(tick, item)| match item {
             Item::Events { revision, .. } | Item::Progress { revision } => (*tick, *revision),
         });
@@ -60,41 +60,41 @@ impl Known {
 }
 
 /// When the write of a revision was asked for, as far as it is known.
-fn begins_of_writes(history: &History) -> BTreeMap<i64, Tick> {
-    history.calls.iter().filter_map(|call| Some((call.took()?, call.begin))).collect()
+fn write_start_ticks(history: &History) -> BTreeMap<i64, Tick> {
+    history.calls.iter().filter_map(|call| Some((call.written_revision()?, call.begin))).collect()
 }
 
 /// Writes of unknown outcome that did happen came after what was known before them.
-fn unknown_writes(history: &History, known: &Known, findings: &mut Findings) {
+fn unknown_writes(history: &History, observed: &ObservedRevisions, findings: &mut Findings) {
     let unknown: BTreeMap<&[u8], &Call> = history
         .calls
         .iter()
         .filter(|call| call.outcome == Outcome::Unknown)
         .filter_map(|call| Some((call.value()?.as_bytes(), call)))
         .collect();
-    for (revision, told) in &history.revisions {
-        let call = told.events.iter().find_map(|event| unknown.get(event.kv.value.as_ref()));
+    for (revision, reported) in &history.revisions {
+        let call = reported.events.iter().find_map(|event| unknown.get(event.kv.value.as_ref()));
         if let Some(call) = call
-            && *revision <= known.before(call.begin)
+            && *revision <= observed.before(call.begin)
         {
-            findings.add(Broken::OutOfOrder, format!("{call:?} has revision {revision}"));
+            findings.add(ViolationKind::OutOfOrder, format!("{call:?} has revision {revision}"));
         }
     }
 }
 
 /// Refusals that speak of revisions.
-fn refused(call: &Call, floor: i64, truth: &Truth, findings: &mut Findings) {
+fn check_rejection(call: &Call, floor: i64, truth: &Truth, findings: &mut Findings) {
     let Outcome::Refused(error) = &call.outcome else { return };
     let (Act::Read { revision, .. } | Act::Compact { revision }) = call.act else { return };
     let linearizable = !matches!(call.act, Act::Read { serializable: true, .. });
     match error {
         coracle_store::Error::FutureRevision if linearizable && revision <= floor => {
-            findings.add(Broken::WrongRefusal, format!("{floor} was known: {call:?}"));
+            findings.add(ViolationKind::WrongRefusal, format!("{floor} was known: {call:?}"));
         }
         coracle_store::Error::Compacted { compact_revision }
             if revision > *compact_revision || *compact_revision > truth.newest() =>
         {
-            findings.add(Broken::WrongRefusal, format!("{call:?}"));
+            findings.add(ViolationKind::WrongRefusal, format!("{call:?}"));
         }
         _ => {}
     }
@@ -102,7 +102,7 @@ fn refused(call: &Call, floor: i64, truth: &Truth, findings: &mut Findings) {
 
 /// Between two of its starts, a member only goes forward.
 fn monotonic(history: &History, findings: &mut Findings) {
-    let mut by_site: BTreeMap<Site, Vec<&Call>> = BTreeMap::new();
+    let mut by_site: BTreeMap<Incarnation, Vec<&Call>> = BTreeMap::new();
     for call in &history.calls {
         let local = matches!(call.act, Act::Read { .. });
         if local && call.revision().is_some() {
@@ -118,7 +118,7 @@ fn monotonic(history: &History, findings: &mut Findings) {
             let revision = call.revision().unwrap_or_default();
             if revision < floor {
                 findings.add(
-                    Broken::StaleRead,
+                    ViolationKind::StaleRead,
                     format!("the member had answered from {floor} already: {call:?}"),
                 );
             }

@@ -13,7 +13,7 @@ use todc_utils::{
     specifications::Specification,
 };
 
-use super::{Broken, Findings};
+use super::{Findings, ViolationKind};
 use crate::support::history::{Act, Call, History, Outcome, Tick};
 
 /// Where the keys are that are checked.
@@ -27,11 +27,11 @@ enum Operation {
     Swap {
         expect: Option<String>,
         value: String,
-        answer: Option<Result<(), Option<String>>>,
+        result: Option<Result<(), Option<String>>>,
     },
     /// What was there; `None` when the outcome is not known.
     Delete {
-        answer: Option<Option<String>>,
+        result: Option<Option<String>>,
     },
     Read(Option<String>),
 }
@@ -51,13 +51,13 @@ impl Specification for Register {
         match operation {
             Operation::Write(value) => (true, Some(value.clone())),
             Operation::Read(value) => (value == state, state.clone()),
-            Operation::Delete { answer } => match answer {
+            Operation::Delete { result } => match result {
                 Some(found) if found != state => (false, state.clone()),
                 _ => (true, None),
             },
-            Operation::Swap { expect, value, answer } => {
+            Operation::Swap { expect, value, result } => {
                 let holds = expect == state;
-                let valid = match answer {
+                let valid = match result {
                     None => true,
                     Some(Ok(())) => holds,
                     Some(Err(found)) => !holds && found == state,
@@ -87,7 +87,7 @@ pub(crate) fn check(history: &History, findings: &mut Findings) {
     }
     for (key, operations) in keys {
         if !WGLChecker::<Register>::is_linearizable(actions(&operations)) {
-            findings.add(Broken::NotLinearizable, format!("{key}: {operations:#?}"));
+            findings.add(ViolationKind::NotLinearizable, format!("{key}: {operations:#?}"));
         }
     }
 }
@@ -103,8 +103,11 @@ struct Timed {
 /// Which values were written for certain, and by when. This keeps the search short: calls
 /// of unknown outcome that go on for ever double it each.
 fn values_seen(history: &History) -> BTreeMap<&[u8], Tick> {
-    let told = history.revisions.values().flat_map(|told| told.events.iter().map(|event| (told.seen, event)));
-    told.map(|(tick, event)| (event.kv.value.as_ref(), tick)).collect()
+    let reported = history
+        .revisions
+        .values()
+        .flat_map(|reported| reported.events.iter().map(|event| (reported.seen, event)));
+    reported.map(|(tick, event)| (event.kv.value.as_ref(), tick)).collect()
 }
 
 /// What a call did to the keys that are checked. Refused calls did nothing; reads of the
@@ -120,11 +123,12 @@ fn operations(call: &Call) -> Vec<(&str, Operation)> {
             keys.iter().map(|key| (key.as_str(), Operation::Write(value.clone()))).collect()
         }
         Act::Swap { key, expect, value } => {
-            let answer = known.then(|| if call.took().is_some() { Ok(()) } else { Err(seen(call)) });
-            vec![(key.as_str(), Operation::Swap { expect: expect.clone(), value: value.clone(), answer })]
+            let result =
+                known.then(|| if call.written_revision().is_some() { Ok(()) } else { Err(seen(call)) });
+            vec![(key.as_str(), Operation::Swap { expect: expect.clone(), value: value.clone(), result })]
         }
         Act::Delete { key } => {
-            vec![(key.as_str(), Operation::Delete { answer: known.then(|| seen(call)) })]
+            vec![(key.as_str(), Operation::Delete { result: known.then(|| seen(call)) })]
         }
         Act::Read { range: KeyRange::Key(key), revision: 0, serializable: false } if known => {
             std::str::from_utf8(key).map(|key| (key, Operation::Read(seen(call)))).into_iter().collect()

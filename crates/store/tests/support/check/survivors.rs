@@ -1,7 +1,7 @@
 //! Members after everything healed: all hold the same, which is the newest revision of the
 //! store's own account.
 
-use super::{Broken, Findings, Truth};
+use super::{Findings, Truth, ViolationKind};
 use crate::support::history::History;
 
 pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
@@ -11,13 +11,16 @@ pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
         let member = survivor.member;
         if survivor.revision != truth.newest() {
             let what = format!("member {member} is at {}, not at {}", survivor.revision, truth.newest());
-            findings.add(Broken::NotConverged, what);
+            findings.add(ViolationKind::NotConverged, what);
         } else if survivor.kvs.iter().ne(truth.at(truth.newest()).values()) {
             let what = format!("member {member} holds {:?}", survivor.kvs);
-            findings.add(Broken::NotConverged, what);
+            findings.add(ViolationKind::NotConverged, what);
         }
         if Some(survivor.hash) != first {
-            findings.add(Broken::NotConverged, format!("member {member}'s history differs from the others'"));
+            findings.add(
+                ViolationKind::NotConverged,
+                format!("member {member}'s history differs from the others'"),
+            );
         }
     }
 }

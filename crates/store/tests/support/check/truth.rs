@@ -6,40 +6,41 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use coracle_store::{Event, EventKind, KeyRange, KeyValue};
 
-use super::{Broken, Findings};
+use super::{Findings, ViolationKind};
 use crate::support::history::History;
 
 /// What the store held, by key.
-pub(crate) type Held = BTreeMap<Bytes, KeyValue>;
+pub(crate) type Keyspace = BTreeMap<Bytes, KeyValue>;
 
 /// What was there at each revision.
 pub(crate) struct Truth {
     /// At index `n`, the state at revision `n + 1`.
-    states: Vec<Held>,
+    states: Vec<Keyspace>,
 }
 
 impl Truth {
     /// Replays the revisions.
     pub(crate) fn new(history: &History, findings: &mut Findings) -> Self {
         for (revision, first, second) in &history.conflicts {
-            findings.add(Broken::Diverged, format!("revision {revision}: {first:?}, but also {second:?}"));
+            findings
+                .add(ViolationKind::Diverged, format!("revision {revision}: {first:?}, but also {second:?}"));
         }
-        let mut truth = Self { states: vec![Held::new()] };
-        for (revision, told) in &history.revisions {
+        let mut truth = Self { states: vec![Keyspace::new()] };
+        for (revision, reported) in &history.revisions {
             if *revision != truth.newest() + 1 {
                 findings.add(
-                    Broken::Incoherent,
+                    ViolationKind::Incoherent,
                     format!("no revision between {} and {revision}", truth.newest()),
                 );
                 return truth;
             }
-            if told.events.is_empty() {
-                findings.add(Broken::Incoherent, format!("revision {revision} changes nothing"));
+            if reported.events.is_empty() {
+                findings.add(ViolationKind::Incoherent, format!("revision {revision} changes nothing"));
             }
             let mut state = truth.at(truth.newest()).clone();
-            for event in &told.events {
+            for event in &reported.events {
                 if let Err(why) = apply(&mut state, *revision, event) {
-                    findings.add(Broken::Incoherent, format!("revision {revision}: {why}: {event:?}"));
+                    findings.add(ViolationKind::Incoherent, format!("revision {revision}: {why}: {event:?}"));
                 }
             }
             truth.states.push(state);
@@ -58,7 +59,7 @@ impl Truth {
     }
 
     /// What was there at a revision, or at the nearest that exists.
-    pub(crate) fn at(&self, revision: i64) -> &Held {
+    pub(crate) fn at(&self, revision: i64) -> &Keyspace {
         &self.states[(revision.clamp(1, self.newest()) - 1) as usize]
     }
 
@@ -68,7 +69,7 @@ impl Truth {
     }
 }
 
-fn apply(state: &mut Held, revision: i64, event: &Event) -> Result<(), &'static str> {
+fn apply(state: &mut Keyspace, revision: i64, event: &Event) -> Result<(), &'static str> {
     let kv = &event.kv;
     if kv.mod_revision != revision {
         return Err("another revision's change");

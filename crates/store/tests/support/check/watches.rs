@@ -5,20 +5,21 @@ use std::collections::BTreeMap;
 
 use coracle_store::{Error, Event};
 
-use super::{Broken, Findings};
+use super::{Findings, ViolationKind};
 use crate::support::history::{Act, Ending, History, Item, Tick, Watch};
 
 pub(crate) fn check(history: &History, findings: &mut Findings) {
     let begins: BTreeMap<i64, Tick> =
-        history.calls.iter().filter_map(|call| Some((call.took()?, call.begin))).collect();
+        history.calls.iter().filter_map(|call| Some((call.written_revision()?, call.begin))).collect();
     for watch in &history.watches {
-        if let Err((broken, why)) = judge(watch, &expected(history, watch), &begins) {
-            findings.add(broken, format!("{why}: {} from {}, {:?}", shown(watch), watch.start, watch.site));
+        if let Err((kind, reason)) = check_watch(watch, &expected(history, watch), &begins) {
+            findings.add(kind, format!("{reason}: {} from {}, {:?}", shown(watch), watch.start, watch.site));
         }
         if let Ending::Error(Error::Compacted { compact_revision }) = &watch.ending {
             let asked = |act: &Act| matches!(act, Act::Compact { revision } if revision == compact_revision);
             if !history.calls.iter().any(|call| asked(&call.act)) {
-                findings.add(Broken::WrongRefusal, format!("nobody compacted up to {compact_revision}"));
+                findings
+                    .add(ViolationKind::WrongRefusal, format!("nobody compacted up to {compact_revision}"));
             }
         }
     }
@@ -38,18 +39,18 @@ fn shown(watch: &Watch) -> String {
 
 /// All revisions that match, with what the watch should say of them.
 fn expected(history: &History, watch: &Watch) -> BTreeMap<i64, Vec<Event>> {
-    let matching = history.revisions.iter().map(|(revision, told)| {
-        let events = told.events.iter().filter(|event| watch.range.contains(&event.kv.key));
+    let matching = history.revisions.iter().map(|(revision, reported)| {
+        let events = reported.events.iter().filter(|event| watch.range.contains(&event.kv.key));
         (*revision, events.cloned().collect::<Vec<_>>())
     });
     matching.filter(|(revision, events)| *revision >= watch.start && !events.is_empty()).collect()
 }
 
-fn judge(
+fn check_watch(
     watch: &Watch,
     expected: &BTreeMap<i64, Vec<Event>>,
     begins: &BTreeMap<i64, Tick>,
-) -> Result<(), (Broken, String)> {
+) -> Result<(), (ViolationKind, String)> {
     // The next revision that must be told, once it is certain where the watch began.
     let mut next = (watch.start > 0).then_some(watch.start);
     for (_, item) in &watch.items {
@@ -61,19 +62,19 @@ fn judge(
         let is_events = matches!(item, Item::Events { .. });
         if next.is_some_and(|next| *revision < next && (is_events || *revision + 1 < next)) {
             return Err((
-                Broken::WatchDisorder,
+                ViolationKind::WatchDisorder,
                 format!("{revision} after {}", next.unwrap_or_default() - 1),
             ));
         }
         let missed = due.is_some_and(|due| if is_events { due < *revision } else { due <= *revision });
         if missed {
-            return Err((Broken::WatchMissed, format!("{due:?} before {revision}")));
+            return Err((ViolationKind::WatchMissed, format!("{due:?} before {revision}")));
         }
         if let Item::Events { events, .. } = item
             && expected.get(revision) != Some(events)
         {
             return Err((
-                Broken::WatchDisorder,
+                ViolationKind::WatchDisorder,
                 format!("{revision} should be {:?}", expected.get(revision)),
             ));
         }
@@ -84,7 +85,7 @@ fn judge(
         None => first_due(watch, expected, begins),
     };
     match (&watch.ending, due) {
-        (Ending::Open, Some(due)) => Err((Broken::WatchMissed, format!("{due} at the end"))),
+        (Ending::Open, Some(due)) => Err((ViolationKind::WatchMissed, format!("{due} at the end"))),
         _ => Ok(()),
     }
 }

@@ -104,15 +104,18 @@ pub(super) fn desired_objects() -> Vec<RequiredObject> {
         let mut value = cluster_role(name, None, &rules(text));
         value["kind"] = "Role".into();
         value["metadata"]["namespace"] = (*namespace).into();
-        all.push(RequiredObject { renew: add_rules, ..RequiredObject::once(GROUP, "roles", value) });
+        all.push(RequiredObject {
+            reconcile: add_rules,
+            ..RequiredObject::create_only(GROUP, "roles", value)
+        });
     }
     for (namespace, name, role, users, accounts) in BINDINGS {
         let subjects: Vec<_> =
             users.iter().map(|name| user(name)).chain(accounts.iter().map(|name| account(name))).collect();
         let value = binding(name, Some(*namespace), "Role", role, &subjects);
         all.push(RequiredObject {
-            renew: add_subjects,
-            ..RequiredObject::once(GROUP, "rolebindings", value)
+            reconcile: add_subjects,
+            ..RequiredObject::create_only(GROUP, "rolebindings", value)
         });
     }
     all

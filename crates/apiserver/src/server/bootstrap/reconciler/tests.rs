@@ -10,49 +10,55 @@ use super::*;
 use crate::{loopback, registry};
 
 /// How long a watch may take to tell of a change.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn cluster() -> (Registry, Reconciler, Masters) {
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let config = registry::Config::default();
-    let mut keeper = Reconciler::of(config.service_cidr, Vec::new());
+    let mut reconciler = Reconciler::with_objects(config.service_cidr, Vec::new());
     let registry = Registry::new(kv, config);
     registry.start(CancellationToken::new()).await.unwrap();
     let masters = Masters::from([("10.127.255.1".parse().unwrap(), "127.0.0.1:6443".parse().unwrap())]);
-    keeper.reconcile(&registry, &masters).await.unwrap();
-    (registry, keeper, masters)
+    reconciler.reconcile(&registry, &masters).await.unwrap();
+    (registry, reconciler, masters)
 }
 
 /// Each object's place and version.
-async fn versions(registry: &Registry, keeper: &Reconciler) -> Vec<(String, Value)> {
+async fn versions(registry: &Registry, reconciler: &Reconciler) -> Vec<(String, Value)> {
     let mut versions = Vec::new();
-    for kept in keeper.objects.iter().chain(&keeper.endpoints) {
-        let at = kept.wanted.at();
-        let stored = loopback::get(registry, at.named(meta::name(&kept.wanted.value))).await;
+    for maintained in reconciler.objects.iter().chain(&reconciler.endpoints) {
+        let at = maintained.desired.path();
+        let stored = loopback::get(registry, at.named(meta::name(&maintained.desired.value))).await;
         let version = stored.map_or(Value::Null, |stored| stored["metadata"]["resourceVersion"].clone());
-        versions.push((kept.wanted.describe(), version));
+        versions.push((maintained.desired.describe(), version));
     }
     versions
 }
 
 #[tokio::test]
 async fn what_is_in_order_is_not_written_again() {
-    let (registry, mut keeper, masters) = cluster().await;
+    let (registry, mut reconciler, masters) = cluster().await;
     // The range's status is written after the range.
-    keeper.reconcile(&registry, &masters).await.unwrap();
-    let before = versions(&registry, &keeper).await;
+    reconciler.reconcile(&registry, &masters).await.unwrap();
+    let before = versions(&registry, &reconciler).await;
     assert!(before.iter().all(|(_, version)| !version.is_null()), "{before:?}");
-    for kept in keeper.objects.iter_mut().chain(&mut keeper.endpoints) {
-        kept.in_order_at = 0;
+    for maintained in reconciler.objects.iter_mut().chain(&mut reconciler.endpoints) {
+        maintained.synced_revision = 0;
     }
-    keeper.reconcile(&registry, &masters).await.unwrap();
-    assert_eq!(versions(&registry, &keeper).await, before);
-    assert!(keeper.objects.iter().chain(&keeper.endpoints).all(|kept| kept.in_order_at > 0));
+    reconciler.reconcile(&registry, &masters).await.unwrap();
+    assert_eq!(versions(&registry, &reconciler).await, before);
+    assert!(
+        reconciler
+            .objects
+            .iter()
+            .chain(&reconciler.endpoints)
+            .all(|maintained| maintained.synced_revision > 0)
+    );
 }
 
 #[tokio::test]
 async fn what_is_deleted_is_told_of_and_comes_back() {
-    let (registry, mut keeper, masters) = cluster().await;
+    let (registry, mut reconciler, masters) = cluster().await;
     let deleted = [
         ResourcePath::core("services").within("default").named("kubernetes"),
         ResourcePath::core("endpoints").within("default").named("kubernetes"),
@@ -66,8 +72,8 @@ async fn what_is_deleted_is_told_of_and_comes_back() {
         assert_eq!(back.as_ref().unwrap_err().code, 404, "{at:?}");
         // What the last round wrote may be told of first.
         while back.is_err() {
-            tokio::time::timeout(PATIENCE, keeper.drifted()).await.unwrap();
-            keeper.reconcile(&registry, &masters).await.unwrap();
+            tokio::time::timeout(WATCH_TIMEOUT, reconciler.drifted()).await.unwrap();
+            reconciler.reconcile(&registry, &masters).await.unwrap();
             back = loopback::get(&registry, at).await;
         }
     }
@@ -75,7 +81,7 @@ async fn what_is_deleted_is_told_of_and_comes_back() {
 
 #[tokio::test]
 async fn endpoints_that_lead_elsewhere_are_put_right_and_a_users_flow_schema_stays() {
-    let (registry, mut keeper, masters) = cluster().await;
+    let (registry, mut reconciler, masters) = cluster().await;
     let endpoints = ResourcePath::core("endpoints").within("default").named("kubernetes");
     let mut stored = loopback::get(&registry, endpoints).await.unwrap();
     let wanted = stored["subsets"].clone();
@@ -87,7 +93,7 @@ async fn endpoints_that_lead_elsewhere_are_put_right_and_a_users_flow_schema_sta
     theirs["spec"]["matchingPrecedence"] = 77.into();
     loopback::update(&registry, schema, &theirs).await.unwrap();
 
-    keeper.reconcile(&registry, &masters).await.unwrap();
+    reconciler.reconcile(&registry, &masters).await.unwrap();
     assert_eq!(loopback::get(&registry, endpoints).await.unwrap()["subsets"], wanted);
     assert_eq!(loopback::get(&registry, schema).await.unwrap()["spec"]["matchingPrecedence"], 77);
 }
@@ -95,10 +101,10 @@ async fn endpoints_that_lead_elsewhere_are_put_right_and_a_users_flow_schema_sta
 #[test]
 fn the_drift_of_all_that_is_kept_is_told_of() {
     let masters = Masters::new();
-    let keeper = Reconciler::of(registry::Config::default().service_cidr, Vec::new());
+    let reconciler = Reconciler::with_objects(registry::Config::default().service_cidr, Vec::new());
     let endpoints = api_service::endpoints(&masters);
-    for wanted in keeper.objects.iter().map(|kept| &kept.wanted).chain(&endpoints) {
-        let at = wanted.at();
+    for wanted in reconciler.objects.iter().map(|maintained| &maintained.desired).chain(&endpoints) {
+        let at = wanted.path();
         let covers = |watched: &ResourcePath<'_>| {
             (watched.group, watched.plural, watched.namespace) == (at.group, at.plural, at.namespace)
                 && watched.name.is_none_or(|name| name == meta::name(&wanted.value))

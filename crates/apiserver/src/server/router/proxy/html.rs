@@ -35,7 +35,7 @@ const LINKS: &[(&str, &[&str])] = &[
     ("video", &["poster", "src"]),
 ];
 /// Elements whose content is text up to their end tag.
-const TEXT: &[&str] =
+const RAW_TEXT_ELEMENTS: &[&str] =
     &["iframe", "noembed", "noframes", "noscript", "script", "style", "textarea", "title", "xmp"];
 /// Longest name that is looked up, in bytes; longer ones are in no list.
 const NAME_BYTES_MAX: usize = 16;
@@ -74,36 +74,39 @@ pub(super) struct Rewriter {
     element: Vec<u8>,
     attribute: Vec<u8>,
     /// The beginning of a link that cannot be judged yet.
-    held: Option<Vec<u8>>,
+    pending_link: Option<Vec<u8>>,
 }
 
 impl Rewriter {
     /// For a page that begins now.
     pub(super) fn new(links: Links) -> Self {
-        Self { links, state: State::Content, element: Vec::new(), attribute: Vec::new(), held: None }
+        Self { links, state: State::Content, element: Vec::new(), attribute: Vec::new(), pending_link: None }
     }
 
     /// Takes the next part of the page and adds what can go out to `out`.
     pub(super) fn write(&mut self, page: &[u8], out: &mut Vec<u8>) {
         for &byte in page {
             let (before, next) = (self.state, self.next(byte));
-            if self.held.is_some() && !matches!(next, State::Value(_)) {
-                self.release(out);
+            if self.pending_link.is_some() && !matches!(next, State::Value(_)) {
+                self.flush_link(out);
             }
             let begins = before == State::BeforeValue;
             if begins && next == State::Value(None) {
-                self.held = self.hold();
+                self.pending_link = self.link_buffer();
             }
-            match &mut self.held {
+            match &mut self.pending_link {
                 None => out.push(byte),
-                Some(held) => held.push(byte),
+                Some(link) => link.push(byte),
             }
             if begins && matches!(next, State::Value(Some(_))) {
-                self.held = self.hold();
+                self.pending_link = self.link_buffer();
             }
-            if self.held.as_ref().is_some_and(|held| held.len() >= ORIGIN_BYTES_MAX + self.links.prefix.len())
+            if self
+                .pending_link
+                .as_ref()
+                .is_some_and(|link| link.len() >= ORIGIN_BYTES_MAX + self.links.prefix.len())
             {
-                self.release(out);
+                self.flush_link(out);
             }
             self.state = next;
         }
@@ -111,23 +114,23 @@ impl Rewriter {
 
     /// Adds what was held back at the end of the page.
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
-        self.release(out);
+        self.flush_link(out);
     }
 
     /// Lets the beginning of a link go, rewritten if it has to be.
-    fn release(&mut self, out: &mut Vec<u8>) {
-        let Some(held) = self.held.take() else { return };
+    fn flush_link(&mut self, out: &mut Vec<u8>) {
+        let Some(link) = self.pending_link.take() else { return };
         // Bytes that are no text, or part of a character at the end, are not in front of a path.
-        let readable = match std::str::from_utf8(&held) {
+        let readable = match std::str::from_utf8(&link) {
             Ok(text) => text,
-            Err(error) => std::str::from_utf8(&held[..error.valid_up_to()]).unwrap_or_default(),
+            Err(error) => std::str::from_utf8(&link[..error.valid_up_to()]).unwrap_or_default(),
         };
         match self.links.through_proxy(readable) {
             Some(through) => {
                 out.extend_from_slice(through.as_bytes());
-                out.extend_from_slice(&held[readable.len()..]);
+                out.extend_from_slice(&link[readable.len()..]);
             }
-            None => out.extend_from_slice(&held),
+            None => out.extend_from_slice(&link),
         }
     }
 
@@ -139,7 +142,7 @@ impl Rewriter {
             (State::TagOpen, b'/' | b'?') => State::Ignored,
             (State::TagOpen, _) if byte.is_ascii_alphabetic() => {
                 self.element.clear();
-                add(&mut self.element, byte);
+                push_name_byte(&mut self.element, byte);
                 State::TagName
             }
             (State::Content | State::TagOpen, _) => State::Content,
@@ -164,7 +167,9 @@ impl Rewriter {
             (State::Value(Some(quote)), _) if byte == quote => State::Tag,
             (State::Value(Some(_)), _) => self.state,
             (State::Value(None), _) if is_space => State::Tag,
-            (_, b'>') if TEXT.iter().any(|name| name.as_bytes() == self.element) => State::Text(0),
+            (_, b'>') if RAW_TEXT_ELEMENTS.iter().any(|name| name.as_bytes() == self.element) => {
+                State::Text(0)
+            }
             (_, b'>') => State::Content,
             (State::Value(None), _) => self.state,
             (State::BeforeValue, _) if is_space => State::BeforeValue,
@@ -177,16 +182,16 @@ impl Rewriter {
             (State::AttributeName | State::AfterAttributeName, _) if is_space => State::AfterAttributeName,
             (State::TagName | State::Tag, _) if is_space => State::Tag,
             (State::TagName, _) => {
-                add(&mut self.element, byte);
+                push_name_byte(&mut self.element, byte);
                 State::TagName
             }
             (State::AttributeName, _) => {
-                add(&mut self.attribute, byte);
+                push_name_byte(&mut self.attribute, byte);
                 State::AttributeName
             }
             _ => {
                 self.attribute.clear();
-                add(&mut self.attribute, byte);
+                push_name_byte(&mut self.attribute, byte);
                 State::AttributeName
             }
         }
@@ -213,7 +218,7 @@ impl Rewriter {
     }
 
     /// Room for a value that begins now, if it is a link.
-    fn hold(&self) -> Option<Vec<u8>> {
+    fn link_buffer(&self) -> Option<Vec<u8>> {
         let attributes = LINKS.iter().find(|(element, _)| element.as_bytes() == self.element);
         let is_link =
             attributes.is_some_and(|(_, all)| all.iter().any(|one| one.as_bytes() == self.attribute));
@@ -222,7 +227,7 @@ impl Rewriter {
 }
 
 /// Adds a byte to a name, in lower case, as long as it may be one that is looked for.
-fn add(name: &mut Vec<u8>, byte: u8) {
+fn push_name_byte(name: &mut Vec<u8>, byte: u8) {
     if name.len() <= NAME_BYTES_MAX {
         name.push(byte.to_ascii_lowercase());
     }

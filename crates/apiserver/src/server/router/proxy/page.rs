@@ -21,7 +21,7 @@ use super::html::Rewriter;
 use super::links::Links;
 
 /// What a server says of pages of other sites is about itself, not about the API server.
-const CROSS_ORIGIN: [HeaderName; 4] = [
+const CORS_HEADERS: [HeaderName; 4] = [
     ACCESS_CONTROL_ALLOW_CREDENTIALS,
     ACCESS_CONTROL_ALLOW_HEADERS,
     ACCESS_CONTROL_ALLOW_METHODS,
@@ -29,9 +29,9 @@ const CROSS_ORIGIN: [HeaderName; 4] = [
 ];
 /// Pages of up to this length, in bytes, are rewritten before the answer begins, so that it can say its new
 /// length. Longer ones, and those that do not say theirs, have none then.
-const WHOLE_BYTES_MAX: u64 = 64 * 1024;
+const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
 /// Compressed bytes that are unpacked at a time, so that a small part cannot become more than some 4 MiB.
-const PACKED_BYTES: usize = 4 * 1024;
+const INFLATE_STEP_BYTES: usize = 4 * 1024;
 
 /// Rewrites an answer.
 pub(super) async fn rewrite(mut response: Response<Body>, links: Links) -> Response<Body> {
@@ -39,7 +39,7 @@ pub(super) async fn rewrite(mut response: Response<Body>, links: Links) -> Respo
         return response;
     }
     let headers = response.headers_mut();
-    for name in CROSS_ORIGIN {
+    for name in CORS_HEADERS {
         headers.remove(name);
     }
     if let Some(location) = headers.get(LOCATION) {
@@ -49,16 +49,17 @@ pub(super) async fn rewrite(mut response: Response<Body>, links: Links) -> Respo
         }
         return response;
     }
-    let Some(is_packed) = page_encoding(headers) else { return response };
+    let Some(is_gzipped) = page_encoding(headers) else { return response };
     let length = headers.remove(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-    let is_short = length.is_some_and(|length| length <= WHOLE_BYTES_MAX) && !response.body().is_end_stream();
+    let is_short =
+        length.is_some_and(|length| length <= BUFFERED_BYTES_MAX) && !response.body().is_end_stream();
     let (parts, body) = response.into_parts();
     let mut page = Page {
         body,
-        packing: is_packed.then(Packing::new),
+        gzip: is_gzipped.then(GzipCodec::new),
         rewriter: Rewriter::new(links),
-        rest: Bytes::new(),
-        is_over: false,
+        pending: Bytes::new(),
+        is_done: false,
     };
     if !is_short {
         return Response::from_parts(parts, Body::new(page));
@@ -91,16 +92,16 @@ fn page_encoding(headers: &HeaderMap) -> Option<bool> {
 }
 
 /// Unpacks a page and packs it again.
-struct Packing {
-    unpacked: MultiGzDecoder<Vec<u8>>,
-    packed: GzEncoder<Vec<u8>>,
+struct GzipCodec {
+    decoder: MultiGzDecoder<Vec<u8>>,
+    encoder: GzEncoder<Vec<u8>>,
 }
 
-impl Packing {
+impl GzipCodec {
     fn new() -> Self {
         Self {
-            unpacked: MultiGzDecoder::new(Vec::new()),
-            packed: GzEncoder::new(Vec::new(), Compression::fast()),
+            decoder: MultiGzDecoder::new(Vec::new()),
+            encoder: GzEncoder::new(Vec::new(), Compression::fast()),
         }
     }
 }
@@ -108,28 +109,28 @@ impl Packing {
 /// A page on its way.
 struct Page {
     body: Body,
-    packing: Option<Packing>,
+    gzip: Option<GzipCodec>,
     rewriter: Rewriter,
     /// Came, and is to be looked at.
-    rest: Bytes,
-    is_over: bool,
+    pending: Bytes,
+    is_done: bool,
 }
 
 impl Page {
     /// Rewrites some of what came.
     fn advance(&mut self) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
-        match &mut self.packing {
-            None => self.rewriter.write(&std::mem::take(&mut self.rest), &mut out),
-            Some(packing) => {
-                let part = self.rest.split_to(self.rest.len().min(PACKED_BYTES));
-                packing.unpacked.write_all(&part)?;
-                self.rewriter.write(&std::mem::take(packing.unpacked.get_mut()), &mut out);
-                packing.packed.write_all(&out)?;
-                if !self.rest.has_remaining() {
-                    packing.packed.flush()?;
+        match &mut self.gzip {
+            None => self.rewriter.write(&std::mem::take(&mut self.pending), &mut out),
+            Some(gzip) => {
+                let part = self.pending.split_to(self.pending.len().min(INFLATE_STEP_BYTES));
+                gzip.decoder.write_all(&part)?;
+                self.rewriter.write(&std::mem::take(gzip.decoder.get_mut()), &mut out);
+                gzip.encoder.write_all(&out)?;
+                if !self.pending.has_remaining() {
+                    gzip.encoder.flush()?;
                 }
-                out = std::mem::take(packing.packed.get_mut());
+                out = std::mem::take(gzip.encoder.get_mut());
             }
         }
         Ok(out)
@@ -138,15 +139,15 @@ impl Page {
     /// What is left when the page has ended.
     fn finish(&mut self) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
-        if let Some(packing) = &mut self.packing {
-            packing.unpacked.try_finish()?;
-            self.rewriter.write(&std::mem::take(packing.unpacked.get_mut()), &mut out);
+        if let Some(gzip) = &mut self.gzip {
+            gzip.decoder.try_finish()?;
+            self.rewriter.write(&std::mem::take(gzip.decoder.get_mut()), &mut out);
         }
         self.rewriter.finish(&mut out);
-        if let Some(packing) = &mut self.packing {
-            packing.packed.write_all(&out)?;
-            packing.packed.try_finish()?;
-            out = std::mem::take(packing.packed.get_mut());
+        if let Some(gzip) = &mut self.gzip {
+            gzip.encoder.write_all(&out)?;
+            gzip.encoder.try_finish()?;
+            out = std::mem::take(gzip.encoder.get_mut());
         }
         Ok(out)
     }
@@ -161,20 +162,20 @@ impl http_body::Body for Page {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         loop {
-            let out = if self.rest.has_remaining() {
+            let out = if self.pending.has_remaining() {
                 self.advance()
-            } else if self.is_over {
+            } else if self.is_done {
                 return Poll::Ready(None);
             } else {
                 match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                     // Trailers are about the body as it was.
                     Some(Ok(frame)) => {
-                        self.rest = frame.into_data().unwrap_or_default();
+                        self.pending = frame.into_data().unwrap_or_default();
                         continue;
                     }
                     Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                     None => {
-                        self.is_over = true;
+                        self.is_done = true;
                         self.finish()
                     }
                 }
@@ -183,7 +184,7 @@ impl http_body::Body for Page {
                 Ok(out) if out.is_empty() => {}
                 Ok(out) => return Poll::Ready(Some(Ok(Frame::data(out.into())))),
                 Err(error) => {
-                    (self.rest, self.is_over) = (Bytes::new(), true);
+                    (self.pending, self.is_done) = (Bytes::new(), true);
                     return Poll::Ready(Some(Err(axum::Error::new(error))));
                 }
             }

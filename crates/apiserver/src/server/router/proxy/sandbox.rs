@@ -20,7 +20,7 @@ const ORIGIN_WIDE: [HeaderName; 5] = [
 
 /// Refuses code to a page of this origin, whose policy allows all that comes from `'self'`. Requests of a sandboxed
 /// page are cross-site (Fetch Metadata).
-pub(super) fn refuse_code(parts: &Parts) -> Result<(), Status> {
+pub(super) fn reject_same_origin_code(parts: &Parts) -> Result<(), Status> {
     let header = |name| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let destination = header("sec-fetch-dest");
     let is_code = matches!(destination, "script" | "style") || destination.ends_with("worker");

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use crate::manifest;
 
 /// How often the folder is read.
-const POLL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Most levels of folders below it; deeper files are not seen.
 const DEPTH_MAX: usize = 8;
 
@@ -36,9 +36,9 @@ impl Manifests {
     }
 
     /// Goes on applying what changes.
-    pub(super) async fn follow(&mut self) -> Infallible {
+    pub(super) async fn watch(&mut self) -> Infallible {
         loop {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             self.apply_changed().await;
         }
     }

@@ -16,7 +16,7 @@ use coracle_pki::{CertRequest, Kubeconfig};
 
 use super::flags::IgnoredFlags;
 use crate::cluster::{Cluster, ClusterConfig};
-use crate::commands::{block_on, told_to_stop};
+use crate::commands::{block_on, shutdown_signal};
 use crate::datadir::write_private;
 use crate::logs;
 use crate::progress::Progress;
@@ -82,7 +82,7 @@ struct ServerFlags {
 
 /// Whether arguments of `coracle` are those of k3s: `server` with a flag that Testcontainers always gives, and that
 /// `coracle server` does not have.
-pub(super) fn is_meant(arguments: &[OsString]) -> bool {
+pub(super) fn matches_arguments(arguments: &[OsString]) -> bool {
     let mut names =
         arguments.iter().map(|argument| argument.to_str().and_then(|text| text.split('=').next()));
     names.next() == Some(Some("server"))
@@ -110,24 +110,24 @@ pub(super) fn cat(files: &[OsString]) -> Result<()> {
 }
 
 async fn serve(flags: ServerFlags) -> Result<()> {
-    let mut stop = std::pin::pin!(told_to_stop());
+    let mut stop = std::pin::pin!(shutdown_signal());
     let mut cluster = tokio::select! {
         biased;
-        told = &mut stop => return told,
+        signalled = &mut stop => return signalled,
         started = Cluster::start(cluster_config(&flags)?, Progress::quiet()) => started?,
     };
     let served = async {
         write_kubeconfig(&flags, cluster.servers().first().context("the cluster has no master")?)?;
         let mut manifests = Manifests::new(cluster.admin_client(), rooted(MANIFESTS), flags.disable);
-        let follow = async {
+        let watch = async {
             manifests.apply_changed().await;
             println!("{READY_LINE}");
-            manifests.follow().await
+            manifests.watch().await
         };
         tokio::select! {
-            never = follow => match never {},
+            never = watch => match never {},
             error = cluster.failed() => Err(error),
-            told = stop => told,
+            signalled = stop => signalled,
         }
     };
     let served = served.await;
@@ -201,7 +201,7 @@ mod tests {
         ];
         for (line, expected) in rows {
             assert_eq!(
-                is_meant(&line.split(' ').map(OsString::from).collect::<Vec<_>>()),
+                matches_arguments(&line.split(' ').map(OsString::from).collect::<Vec<_>>()),
                 expected,
                 "{line}"
             );

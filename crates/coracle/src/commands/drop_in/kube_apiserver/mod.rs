@@ -18,10 +18,10 @@ use coracle_pki::tls::{self, Identity};
 use coracle_pki::{CertRequest, Credential, Pki, Usage};
 use tokio::net::TcpListener;
 
-use super::told_to_stop_or_orphaned;
+use super::shutdown_signal_or_orphaned;
 use crate::cluster::{Cluster, ClusterConfig};
 use crate::commands::block_on;
-use crate::datadir::{make_private, write_private};
+use crate::datadir::{create_private_dir, write_private};
 use crate::loopback::LoopbackBlock;
 use crate::progress::Progress;
 use crate::server::SERVICE_CIDR;
@@ -30,10 +30,10 @@ use flags::Flags;
 /// Most nodes, as for `coracle up`.
 const NODES_MAX: u16 = 100;
 /// Without these a node gets no addresses for pods, and stays tainted.
-const CONTROLLERS_OF_NODES: &str = "node-ipam,node-lifecycle";
+const NODE_CONTROLLERS: &str = "node-ipam,node-lifecycle";
 
 pub(super) fn run(arguments: &[OsString]) -> Result<()> {
-    let stop = told_to_stop_or_orphaned();
+    let stop = shutdown_signal_or_orphaned();
     let (flags, mut ignored) = ignored::IGNORED.parse::<Flags>(arguments);
     flags.start_logging();
     if flags.allow_privileged == Some(false) {
@@ -47,7 +47,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
     let mut config = cluster_config(&flags)?;
     let addresses = (config.agents > 0).then(LoopbackBlock::reserve).transpose()?;
     config.node_ip = addresses.as_ref().map_or(config.node_ip, LoopbackBlock::first);
-    let (client_ca_pem, terms) = (config.overrides.client_ca_pem.clone(), config.security.tls());
+    let (client_ca_pem, tls_policy) = (config.overrides.client_ca_pem.clone(), config.security.tls());
     // Bound now and served last: envtest's probe waits in the queue until all is ready.
     let listener = TcpListener::bind((flags.bind_address, flags.secure_port))
         .await
@@ -55,7 +55,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
     let mut stop = std::pin::pin!(stop);
     let mut cluster = tokio::select! {
         biased;
-        told = &mut stop => return told,
+        signalled = &mut stop => return signalled,
         started = Cluster::start(config, Progress::quiet()) => started?,
     };
     let served = async {
@@ -63,13 +63,13 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
         let identity =
             Identity::new(&serving_credential(&flags, server.pki())?).context("the serving certificate")?;
         let authorities = format!("{}{client_ca_pem}", server.pki().ca_pem());
-        let tls = tls::server_as(&identity, Some(&authorities), &terms).context("--client-ca-file")?;
+        let tls = tls::server_as(&identity, Some(&authorities), &tls_policy).context("--client-ca-file")?;
         println!("API server: https://{}", listener.local_addr()?);
         // It ends with the API server.
         tokio::spawn(server.api().serve_on(listener, Arc::new(tls)));
         tokio::select! {
             error = cluster.failed() => Err(error),
-            told = stop => told,
+            signalled = stop => signalled,
         }
     };
     let served = served.await;
@@ -85,7 +85,7 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
     let controllers = match (variable("CORACLE_CONTROLLERS"), nodes) {
         (list, 0) => list.unwrap_or_default(),
         (None, _) => "*".to_owned(),
-        (Some(list), _) => format!("{list},{CONTROLLERS_OF_NODES}"),
+        (Some(list), _) => format!("{list},{NODE_CONTROLLERS}"),
     };
     let mut config = ClusterConfig {
         port: 0,
@@ -119,14 +119,14 @@ fn serving_credential(flags: &Flags, pki: &Pki) -> Result<Credential> {
         return Ok(Credential { cert_pem: read(&cert)?, key_pem: read(&key)? });
     }
     let sans = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), flags.bind_address.to_string()];
-    let mut made =
+    let mut issued =
         pki.issue(&CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server })?;
-    made.cert_pem.push_str(pki.ca_pem());
-    make_private(&flags.cert_dir).context("--cert-dir")?;
-    for (path, text) in [(&key, &made.key_pem), (&cert, &made.cert_pem)] {
+    issued.cert_pem.push_str(pki.ca_pem());
+    create_private_dir(&flags.cert_dir).context("--cert-dir")?;
+    for (path, text) in [(&key, &issued.key_pem), (&cert, &issued.cert_pem)] {
         write_private(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
-    Ok(made)
+    Ok(issued)
 }
 
 fn read(path: &Path) -> Result<String> {

@@ -204,12 +204,12 @@ fn annotations_stay_and_are_looked_at_twice() {
         new["metadata"]["annotations"] = json!({ key: value });
         validate_update(&Pod, row(), &new, &old).into_iter().map(|e| e.path).collect::<Vec<_>>()
     };
-    let place = |key: &str| format!("metadata.annotations[{key}]");
+    let at_field = |key: &str| format!("metadata.annotations[{key}]");
     let cost = "controller.kubernetes.io/pod-deletion-cost";
-    assert_eq!(told(cost, "much"), [place(cost), place(cost)]);
-    assert_eq!(told(MIRROR, "x"), [place(MIRROR), place(MIRROR), place(MIRROR)]);
+    assert_eq!(told(cost, "much"), [at_field(cost), at_field(cost)]);
+    assert_eq!(told(MIRROR, "x"), [at_field(MIRROR), at_field(MIRROR), at_field(MIRROR)]);
     let profile = "container.apparmor.security.beta.kubernetes.io/a";
-    assert_eq!(told(profile, "unconfined"), [place(profile)]);
+    assert_eq!(told(profile, "unconfined"), [at_field(profile)]);
 }
 
 #[test]
@@ -228,8 +228,8 @@ fn only_processors_and_memory_are_resized() {
     let change = |pointer: &str, value: Value| {
         let mut new = old.clone();
         *new.pointer_mut(pointer).unwrap() = value;
-        update_part(&Pod, of_pods(), "resize", &mut new, &old);
-        let errors = validate_part(&Pod, row(), "resize", &new, &old);
+        update_subresource(&Pod, pod_schema(), "resize", &mut new, &old);
+        let errors = validate_subresource(&Pod, row(), "resize", &new, &old);
         (errors.into_iter().map(|e| e.path).collect::<Vec<_>>(), new)
     };
     let (errors, new) = change("/spec/resources/requests/cpu", json!("2"));
@@ -248,7 +248,7 @@ fn statuses_name_what_the_pod_has() {
     let told = |status: Value| {
         let mut new = old.clone();
         new["status"] = status;
-        update_status(&Pod, of_pods(), &mut new, &old);
+        update_status(&Pod, pod_schema(), &mut new, &old);
         validate_status(&Pod, row(), &new, &old).into_iter().map(|e| e.path).collect::<Vec<_>>()
     };
     let devices = |name: &str| {

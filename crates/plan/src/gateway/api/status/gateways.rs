@@ -21,7 +21,7 @@ use crate::gateway::nodes::GatewayNode;
 const ADDRESSES_MAX: usize = 16;
 
 /// What the status of one Gateway or ListenerSet lacks.
-pub(super) fn of_parent(
+pub(super) fn parent_patch(
     translation: &Translation<'_>,
     index: usize,
     nodes: &[GatewayNode],
@@ -31,29 +31,29 @@ pub(super) fn of_parent(
         translation.listeners.iter().enumerate().filter(|(_, it)| it.parent == index).collect();
     let own: Vec<_> = listeners.iter().map(|(_, listener)| *listener).collect();
     let statuses: Vec<_> =
-        listeners.iter().map(|(index, _)| of_listener(translation, *index, nodes)).collect();
-    let refusal = parent.refusal.clone().or_else(|| {
+        listeners.iter().map(|(index, _)| listener_status(translation, *index, nodes)).collect();
+    let rejection = parent.rejection.clone().or_else(|| {
         let message = "None of the listeners is valid";
         own.iter().all(|it| !it.is_served()).then(|| Fault::new("ListenersNotValid", message))
     });
-    let accepted = match own.iter().find(|it| !it.is_served()).filter(|_| refusal.is_none()) {
+    let accepted = match own.iter().find(|it| !it.is_served()).filter(|_| rejection.is_none()) {
         Some(it) => condition(
             "Accepted",
             true,
             "ListenersNotValid",
             &format!("Listener {} is not valid", it.spec.name),
         ),
-        None => true_unless("Accepted", refusal.as_ref()),
+        None => true_unless("Accepted", rejection.as_ref()),
     };
     let pending = own.iter().filter(|it| it.is_served()).find_map(|it| closed_port(it, parent, nodes));
     if let Some(set) = parent.set {
-        let conditions = [accepted, true_unless("Programmed", refusal.or(pending).as_ref())];
+        let conditions = [accepted, true_unless("Programmed", rejection.or(pending).as_ref())];
         let status = json!({ "conditions": conditions, "listeners": statuses });
-        return StatusPatch::of_owned(Kind::of::<ListenerSet>(), set, status);
+        return StatusPatch::owned(Kind::of::<ListenerSet>(), set, status);
     }
     let addresses = addresses(parent, nodes);
     let unprogrammed =
-        refusal.map(|it| Fault { reason: "Invalid", ..it }).or(addresses.clone().err()).or(pending);
+        rejection.map(|it| Fault { reason: "Invalid", ..it }).or(addresses.clone().err()).or(pending);
     let mut conditions =
         vec![accepted, true_unless("Programmed", unprogrammed.as_ref()), resolved_refs(parent, &own)];
     conditions.extend(insecure_mode(parent.gateway));
@@ -66,25 +66,25 @@ pub(super) fn of_parent(
         "addresses": addresses.map(|it| json!({ "type": "IPAddress", "value": it })).collect::<Value>(),
         "attachedListenerSets": attached_sets(translation, parent),
     });
-    StatusPatch::of_owned(Kind::of::<Gateway>(), parent.gateway, status)
+    StatusPatch::owned(Kind::of::<Gateway>(), parent.gateway, status)
 }
 
-fn of_listener(translation: &Translation<'_>, index: usize, nodes: &[GatewayNode]) -> Value {
+fn listener_status(translation: &Translation<'_>, index: usize, nodes: &[GatewayNode]) -> Value {
     let listener = &translation.listeners[index];
-    let conflict = listener.refusal.as_ref().filter(|it| it.reason.ends_with("Conflict"));
-    let unprogrammed = match &listener.refusal {
+    let conflict = listener.rejection.as_ref().filter(|it| it.reason.ends_with("Conflict"));
+    let unprogrammed = match &listener.rejection {
         Some(fault) => {
             Some(conflict.cloned().unwrap_or_else(|| Fault { reason: "Invalid", ..fault.clone() }))
         }
         None => closed_port(listener, &translation.parents[listener.parent], nodes),
     };
     let unavailable = unprogrammed.clone().filter(|it| it.reason == "AddressNotUsable");
-    let refusal =
-        listener.refusal.clone().or(unavailable.map(|it| Fault { reason: "PortUnavailable", ..it }));
+    let rejection =
+        listener.rejection.clone().or(unavailable.map(|it| Fault { reason: "PortUnavailable", ..it }));
     let unprogrammed =
         unprogrammed.map(|it| if listener.is_served() { Fault { reason: "Pending", ..it } } else { it });
     let mut conditions = vec![
-        true_unless("Accepted", refusal.as_ref()),
+        true_unless("Accepted", rejection.as_ref()),
         true_unless("Programmed", unprogrammed.as_ref()),
         true_unless("ResolvedRefs", listener.unresolved.as_ref()),
         conflict.map_or_else(
@@ -123,15 +123,15 @@ fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAd
     }
     // Also while no node is Ready: a Gateway keeps only what its status has.
     let is_in_range = |it: &IpAddr| parent.range.is_some_and(|range| range.contains(it));
-    let is_of_node = |it: &IpAddr| nodes.iter().any(|node| node.address == *it || it.is_loopback());
+    let is_node_address = |it: &IpAddr| nodes.iter().any(|node| node.address == *it || it.is_loopback());
     let mut addresses = BTreeSet::new();
-    for asked in &parent.addresses {
-        match asked {
+    for requested in &parent.addresses {
+        match requested {
             None if nodes.is_empty() => {
                 return Err(Fault::new("AddressNotAssigned", "No node that is Ready runs a gateway"));
             }
             None => addresses.extend(nodes.iter().map(|node| node.address)),
-            Some(address) if is_in_range(address) || is_of_node(address) => {
+            Some(address) if is_in_range(address) || is_node_address(address) => {
                 addresses.insert(*address);
             }
             Some(address) => {

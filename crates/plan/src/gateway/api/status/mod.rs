@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::conditions::{true_because, true_unless};
 use super::objects::{BackendTlsPolicy, GROUP, GatewayClass};
-use super::parents::class_refusal;
+use super::parents::class_rejection;
 use super::routes::Attachment;
 use super::translation::Translation;
 use crate::action::Kind;
@@ -37,19 +37,20 @@ const ANCESTORS_MAX: usize = 16;
 
 /// What a GatewayClass lacks, if it is ours.
 #[must_use]
-pub fn of_class(class: &GatewayClass) -> Option<StatusPatch> {
+pub fn class_patch(class: &GatewayClass) -> Option<StatusPatch> {
     let features: Vec<_> = FEATURES.split(' ').map(|name| json!({ "name": name })).collect();
-    let status = json!({ "conditions": [true_unless("Accepted", class_refusal(class).as_ref())], "supportedFeatures": features });
-    StatusPatch::of_owned(Kind::of::<GatewayClass>(), class, status).filter(|_| class.is_ours())
+    let status = json!({ "conditions": [true_unless("Accepted", class_rejection(class).as_ref())], "supportedFeatures": features });
+    StatusPatch::owned(Kind::of::<GatewayClass>(), class, status).filter(|_| class.is_ours())
 }
 
 /// What Gateways, ListenerSets, routes and policies lack.
 #[must_use]
-pub fn of_objects(translation: &Translation<'_>, nodes: &[GatewayNode]) -> Vec<StatusPatch> {
-    let parents = (0..translation.parents.len()).map(|index| gateways::of_parent(translation, index, nodes));
+pub fn object_patches(translation: &Translation<'_>, nodes: &[GatewayNode]) -> Vec<StatusPatch> {
+    let parents =
+        (0..translation.parents.len()).map(|index| gateways::parent_patch(translation, index, nodes));
     let routes = translation.routes.iter().map(|route| {
         let entries = route.attachments.iter().map(parent_entry).collect();
-        StatusPatch::of_shared(route.kind.clone(), route.object, ("parents", PARENTS_MAX), entries)
+        StatusPatch::shared(route.kind.clone(), route.object, ("parents", PARENTS_MAX), entries)
     });
     let policies = translation.policies.all.iter().map(|policy| {
         let entries = policy.ancestors.iter().map(|((namespace, name), ancestor)| {
@@ -57,13 +58,13 @@ pub fn of_objects(translation: &Translation<'_>, nodes: &[GatewayNode]) -> Vec<S
                 "ancestorRef": { "group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name },
                 "controllerName": CONTROLLER,
                 "conditions": [
-                    true_unless("Accepted", ancestor.refusal.as_ref()),
+                    true_unless("Accepted", ancestor.rejection.as_ref()),
                     true_unless("ResolvedRefs", ancestor.unresolved.as_ref()),
                 ],
             })
         });
         let list = ("ancestors", ANCESTORS_MAX);
-        StatusPatch::of_shared(Kind::of::<BackendTlsPolicy>(), policy.object, list, entries.collect())
+        StatusPatch::shared(Kind::of::<BackendTlsPolicy>(), policy.object, list, entries.collect())
     });
     parents.chain(routes).chain(policies).flatten().collect()
 }

@@ -36,7 +36,7 @@ pub fn plan(patches: &[StatusPatch], now: Timestamp) -> Plan {
 
 impl StatusPatch {
     /// For an object whose status is ours alone.
-    pub(super) fn of_owned<S>(kind: Kind, object: &Object<S>, mut status: Value) -> Option<Self> {
+    pub(super) fn owned<S>(kind: Kind, object: &Object<S>, mut status: Value) -> Option<Self> {
         let generation = object.metadata.generation;
         carry_over(&mut status, &object.status, generation);
         for listener in status.get_mut("listeners").and_then(Value::as_array_mut).into_iter().flatten() {
@@ -48,7 +48,7 @@ impl StatusPatch {
 
     /// For an object whose status is a list in which each controller has entries. All keep their places, or two
     /// controllers would reorder the list for ever.
-    pub(super) fn of_shared<S>(
+    pub(super) fn shared<S>(
         kind: Kind,
         object: &Object<S>,
         (list, entries_max): (&str, usize),
@@ -75,11 +75,11 @@ impl StatusPatch {
 
     fn if_changed<S>(kind: Kind, object: &Object<S>, status: Value) -> Option<Self> {
         // An absent field counts as an empty one, so objects of other controllers are never written.
-        let is_there = |(field, value): (&String, &Value)| match object.status.get(field) {
+        let is_current = |(field, value): (&String, &Value)| match object.status.get(field) {
             Some(old) => old == value,
             None => *value == 0 || value.as_array().is_some_and(Vec::is_empty),
         };
-        if status.as_object()?.iter().all(is_there) {
+        if status.as_object()?.iter().all(is_current) {
             return None;
         }
         let target =
